@@ -1,104 +1,113 @@
-//! The causal part of a state: all but the payloads of its values.
+//! The causal part of a state: everything except the payloads of its values.
 //!
-//! Most changes replace what they find, and a replica that knows under which dots values lie, and what the context covers, can
-//! join them without having read a single value. So it keeps this part in memory, where it takes about sixty bytes, whatever the
-//! value has.
+//! Most writes replace the existing values, so a replica can apply them knowing only the dots and
+//! the context. It caches this part in memory, where it takes about sixty bytes regardless of value
+//! size.
 //!
-//! A part never passes for a state: it becomes one only for a change or a join that none of the missing payloads outlives.
+//! A causal part can be converted to a state only for a change or join that none of the omitted
+//! payloads survives.
 
 use bytes::Bytes;
 
 use crate::{
-    Context, Lifetime, Operation, State,
-    cell::Cell,
+    CausalContext, CrdtState, Lifetime, Operation,
+    cell::ValueCell,
     codec::DecodeError,
-    store::{Lww, Store},
+    store::{Lww, ValueStore},
 };
 
 /// A state without the payloads of its values.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CausalPart(State);
+pub struct CausalPart(CrdtState);
 
-impl State {
-    /// All but the payloads. None for sets and maps, where names and values are what must be known.
+impl CrdtState {
+    /// Returns the state without payloads, or `None` for sets and maps, which need their elements
+    /// and fields.
     pub fn causal_part(&self) -> Option<CausalPart> {
         let store = match self.store() {
-            Store::Register(values) => Store::Register(values.map(Cell::without_payload)),
-            Store::Lww(latest) => Store::Lww(latest.as_deref().map(|Lww { at, dot, value }| {
-                let value = value.as_ref().map(Cell::without_payload);
-                Box::new(Lww { at: *at, dot: dot.clone(), value })
-            })),
-            whole @ (Store::Counter(_) | Store::Flag(_) | Store::Max(_)) => whole.clone(),
-            Store::Strong(agreed) => {
-                Store::Strong(agreed.as_ref().map(|agreed| Box::new(agreed.without_payload())))
+            ValueStore::Register(values) => {
+                ValueStore::Register(values.map(ValueCell::without_payload))
             }
-            Store::Set(_) | Store::Map(_) => return None,
+            ValueStore::Lww(latest) => {
+                ValueStore::Lww(latest.as_deref().map(|Lww { at, dot, value }| {
+                    let value = value.as_ref().map(ValueCell::without_payload);
+                    Box::new(Lww { at: *at, dot: dot.clone(), value })
+                }))
+            }
+            unchanged @ (ValueStore::Counter(_) | ValueStore::Flag(_) | ValueStore::Max(_)) => {
+                unchanged.clone()
+            }
+            ValueStore::Strong(record) => {
+                ValueStore::Strong(record.as_ref().map(|record| Box::new(record.without_payload())))
+            }
+            ValueStore::Set(_) | ValueStore::Map(_) => return None,
         };
-        Some(CausalPart(self.with(store)))
+        Some(CausalPart(self.with_store(store)))
     }
 }
 
 impl CausalPart {
-    /// What is known.
-    pub fn context(&self) -> &Context {
+    /// Returns the causal context.
+    pub fn context(&self) -> &CausalContext {
         self.0.context()
     }
 
-    /// That of the whole state.
+    /// Returns the lifetime of the full state.
     pub fn lifetime(&self) -> Lifetime {
         self.0.lifetime()
     }
 
-    /// What covers `other`, as the whole state does, or else can be joined with it in place of the whole state; none if that takes
-    /// the payloads.
-    pub fn for_join(self, other: &State) -> Option<State> {
+    /// Returns a state that can substitute for the full state in a join with `other`, or `None` if
+    /// the join needs the payloads.
+    pub fn for_join(self, other: &CrdtState) -> Option<CrdtState> {
         if self.0.covers(other) {
             return Some(self.0);
         }
-        let is_enough = match (self.0.store(), other.store()) {
-            (Store::Register(ours), Store::Register(theirs)) => {
-                let known = other.known();
+        let is_sufficient = match (self.0.store(), other.store()) {
+            (ValueStore::Register(ours), ValueStore::Register(theirs)) => {
+                let known = other.effective_context();
                 ours.iter().all(|(dot, _)| known.contains(dot) && !theirs.holds(dot))
             }
-            (Store::Lww(Some(ours)), Store::Lww(theirs)) => {
+            (ValueStore::Lww(Some(ours)), ValueStore::Lww(theirs)) => {
                 let is_later = |theirs: &Lww| (theirs.at, &theirs.dot) > (ours.at, &ours.dot);
                 ours.value.is_none() || theirs.as_deref().is_some_and(is_later)
             }
-            _ => true, // there are no payloads, or those of the newer record take their place
+            _ => true, // there are no payloads, or the newer record replaces them
         };
-        is_enough.then_some(self.0)
+        is_sufficient.then_some(self.0)
     }
 
-    /// What may be [changed](State::change) in place of the whole state, and joined with what comes of it; none if a payload
-    /// outlives that, or must be looked at because the operation of this number may have been done before.
+    /// Returns a state that can substitute for the full state in [`CrdtState::change`] and the
+    /// following join. Returns `None` if a payload would survive the change, or must be compared
+    /// because the operation ID may be a retry.
     pub fn for_change(
         self,
         operation: &Operation,
-        seen: Option<&Context>,
-        number: u128,
-    ) -> Option<State> {
+        seen: Option<&CausalContext>,
+        operation_id: u128,
+    ) -> Option<CrdtState> {
         let replaces = matches!(operation, Operation::Put { .. } | Operation::Clear);
-        let is_other = |operation: u128| number == 0 || operation != number;
-        let is_enough = match self.0.store() {
-            Store::Register(values) => values.iter().all(|(dot, cell)| {
+        let is_other = |operation: u128| operation_id == 0 || operation != operation_id;
+        let is_sufficient = match self.0.store() {
+            ValueStore::Register(values) => values.iter().all(|(dot, cell)| {
                 replaces && is_other(cell.operation) && seen.is_some_and(|seen| seen.contains(dot))
             }),
-            Store::Lww(latest) => {
+            ValueStore::Lww(latest) => {
                 let value = latest.as_ref().and_then(|latest| latest.value.as_ref());
                 value.is_none_or(|cell| replaces && is_other(cell.operation))
             }
             _ => true,
         };
-        is_enough.then_some(self.0)
+        is_sufficient.then_some(self.0)
     }
 
-    /// Appends bytes from which [`decode`](CausalPart::decode) makes the same.
+    /// Appends the encoding that [`decode`](CausalPart::decode) reads.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         self.0.encode_into(out);
     }
 
-    /// Reads what was encoded.
+    /// Decodes the output of `encode_into`.
     pub fn decode(input: &Bytes) -> Result<CausalPart, DecodeError> {
-        State::decode(input).map(CausalPart)
+        CrdtState::decode(input).map(CausalPart)
     }
 }

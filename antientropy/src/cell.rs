@@ -1,53 +1,53 @@
-//! One written value, and what every replica must know about it.
+//! A single written value and its metadata.
 
 use bytes::Bytes;
 
 use crate::{
-    codec::{DecodeError, Reader, write_bytes, write_varint},
-    dots::Item,
+    codec::{ByteReader, DecodeError, write_bytes, write_varint},
+    dots::DotItem,
 };
 
-/// A value as it lies under its dot.
+/// The value stored under a dot.
 ///
 /// ```text
-///   flags        1 byte     1: expires   2: the payload is here
-///   written      number     wall milliseconds of the coordinator, for people
-///   expires      number     wall milliseconds, if it does
-///   operation    16 bytes   the client's operation, or 0
+///   flags        1 byte     1: expires   2: has a payload
+///   written      number     the coordinator's wall clock in milliseconds, for display
+///   expires      number     wall clock milliseconds, if the value expires
+///   operation    16 bytes   the client's operation ID, or 0
 ///   payload      bytes      unless it was freed
 /// ```
 ///
-/// The payload of an expired value may be freed on one replica before another. Where both meet, the
-/// copy that still has it wins: that is what the order of fields here says.
+/// The payload of an expired value may be freed on one replica before another. In a join, the copy
+/// with the payload wins because of the derived field order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Cell {
-    /// What the client wrote, unless it was freed.
+pub(crate) struct ValueCell {
+    /// The value written by the client, unless it was freed.
     pub payload: Option<Bytes>,
-    /// When, by the coordinator's clock. Nothing is decided by it.
+    /// The write time by the coordinator's clock. Informational only.
     pub written_ms: u64,
-    /// From when on no reader is shown it.
+    /// The time from which the value is hidden from reads.
     pub expires_ms: Option<u64>,
-    /// Which operation of a client wrote it. A repeated operation writes its value twice, under two
-    /// dots, and readers are shown one of them. 0: the client did not say.
+    /// The client's operation ID, or 0 if none was given. A retry may store the value under a
+    /// second dot, and reads use the ID to return it only once.
     pub operation: u128,
 }
 
 const EXPIRES: u8 = 1;
 const PAYLOAD: u8 = 2;
 
-impl Cell {
-    /// All that is known of it but the value itself.
-    pub fn without_payload(&self) -> Cell {
-        Cell { payload: None, ..*self }
+impl ValueCell {
+    /// Returns a copy without the payload.
+    pub fn without_payload(&self) -> ValueCell {
+        ValueCell { payload: None, ..*self }
     }
 
-    /// Whether a reader at that time is shown it.
+    /// Returns true if a read at `now_ms` returns this value.
     pub fn is_visible(&self, now_ms: u64) -> bool {
         self.payload.is_some() && self.expires_ms.is_none_or(|expires_ms| now_ms < expires_ms)
     }
 }
 
-impl Item for Cell {
+impl DotItem for ValueCell {
     const BYTES_MIN: usize = 18;
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -63,7 +63,8 @@ impl Item for Cell {
         }
     }
 
-    /// Only the expiry: everything else is settled by the dot, or may be freed.
+    /// Includes only the expiry, because the other fields are determined by the dot or may be
+    /// freed.
     fn encode_digest(&self, out: &mut Vec<u8>) {
         match self.expires_ms {
             None => out.push(0),
@@ -74,7 +75,7 @@ impl Item for Cell {
         }
     }
 
-    fn decode(reader: &mut Reader) -> Result<Cell, DecodeError> {
+    fn decode(reader: &mut ByteReader) -> Result<ValueCell, DecodeError> {
         let flags = reader.byte()?;
         if flags & !(EXPIRES | PAYLOAD) != 0 {
             return Err(DecodeError::Tag(flags));
@@ -83,6 +84,6 @@ impl Item for Cell {
         let expires_ms = (flags & EXPIRES != 0).then(|| reader.varint()).transpose()?;
         let operation = reader.u128()?;
         let payload = (flags & PAYLOAD != 0).then(|| reader.bytes()).transpose()?;
-        Ok(Cell { payload, written_ms, expires_ms, operation })
+        Ok(ValueCell { payload, written_ms, expires_ms, operation })
     }
 }

@@ -1,165 +1,169 @@
-//! What an operation makes of a state: the delta, to be joined here and everywhere.
+//! Converts an operation into a delta, which is joined into every replica.
 //!
-//! Every change takes a fresh event that enters the context, even if it leaves nothing alive; else
-//! a session could not see its own delete. What a change takes away is known to be gone *in its
-//! place* (`dots.rs` says how), and nowhere else:
+//! Every change adds a new event to the context, even if it leaves no value, so that a session can
+//! observe its own delete. Removed dots are recorded only at the *position* that the change
+//! affects, such as one set element or map field (see `dots.rs`):
 //!
 //! ```text
-//!   put into a register       there: all that the client had seen. (Into a register that is a key's
-//!                             value by a client that said nothing: nothing.)
-//!   remove, disable, clear    there: all that the client had seen
-//!   add, enable               there: the dots that the coordinator knows of, the new one stands for
-//!                             them
-//!   counter, lww, max         nothing: they join without contexts
+//!   put into a register       removes the dots in the client's context (for a top-level
+//!                             register and no client context: nothing)
+//!   remove, disable, clear    removes the dots in the client's context
+//!   add, enable               replaces the dots known to the coordinator with the new
+//!                             dot
+//!   counter, lww, max         removes nothing: these join without contexts
 //! ```
 //!
-//! A client that said nothing has seen what the coordinator knows, which read strictly for it.
+//! If the client sends no context, the coordinator performs a strict read and uses its result.
 //!
-//! The context itself, of whole events, takes the new event alone. Only in a register that is a
-//! key's value it takes what the client had seen as well: there is one place, and what was seen was
-//! whole.
+//! The delta's main context, which holds complete events, gains only the new event. For a top-level
+//! register it also gains the client's context, because a register has only one position.
 //!
-//! **Maps** are reset-remove maps. Removing a field, or clearing a map, takes away what was seen
-//! there and nothing else; what is changed at the same time elsewhere survives:
+//! **Maps** are reset-remove maps. Removing a field or clearing a map removes only the observed
+//! updates, and concurrent updates survive:
 //!
 //! ```text
-//!   register, set, flag   the seen dots are gone, others stay
-//!   counter               what the coordinator knew of is subtracted, what was counted
-//!                         elsewhere stays
-//!   lww                   a stamped empty value, if the latest value was seen: later puts win
-//!   max                   cannot be taken back: the removal is refused
+//!   register, set, flag   observed dots are removed, others remain
+//!   counter               the totals known to the coordinator are subtracted; concurrent
+//!                         increments remain
+//!   lww                   a timestamped delete, if the latest value was observed
+//!   max                   cannot be removed: the operation is rejected
 //!   map                   each of its fields is removed
 //! ```
 //!
-//! A field that is left with nothing is not there. One that must remember something (a counter its
-//! reset, an lww its stamp) stays stored, and is not shown.
+//! An empty field is dropped. A field that must retain metadata (a counter's reset or an LWW
+//! timestamp) remains stored but is hidden from reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use crate::{
-    Context, DEPTH_MAX, ELEMENTS_MAX, Event, FIELDS_MAX, Field, FieldChange, Hybrid, Kind,
-    NAME_BYTES_MAX, Operation, Refused, State,
-    cell::Cell,
-    dots::{Content, DotFun, DotMap, DotSet, Item},
-    store::{Lww, Store},
+    CausalContext, ChangeError, CrdtState, DEPTH_MAX, DotEvent, ELEMENTS_MAX, FIELDS_MAX,
+    FieldChange, HybridTimestamp, Kind, MapField, NAME_BYTES_MAX, Operation,
+    cell::ValueCell,
+    dots::{CausalContent, DotFun, DotItem, DotMap, DotSet},
+    store::{Lww, ValueStore},
 };
 
-/// What a coordinator adds to an operation.
+/// The metadata that a coordinator attaches to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
-    /// The change's name, and what the coordinator vouches for with it.
-    pub event: Event,
-    /// When, as far as last-write-wins values are concerned.
-    pub at: Hybrid,
-    /// When, for people.
+pub struct WriteStamp {
+    /// The dot of the change and the counter interval that it covers.
+    pub event: DotEvent,
+    /// The hybrid timestamp that orders last-write-wins values.
+    pub at: HybridTimestamp,
+    /// The wall clock time, for display.
     pub wall_ms: u64,
-    /// The id of the client's operation, the same for all its repetitions; 0 if it has none.
+    /// The client's operation ID, which is the same for all retries, or 0 if there is none.
     pub operation: u128,
 }
 
-impl State {
-    /// What `operation` makes of this: the delta, to be joined here and everywhere.
+impl CrdtState {
+    /// Returns the delta for `operation`, to be joined into every replica.
     ///
-    /// `self` is all that the coordinator knows: its own record, joined with what it read first if
-    /// the operation [takes something away](Operation::takes_away). `seen` is what the client had
-    /// seen; `None`: it said nothing. Then a put into a register stands beside everything else, and
-    /// what is taken away is what `self` knows.
+    /// `self` is the coordinator's record, joined with the result of a prior read if the operation
+    /// [removes data](Operation::removes_observed). `seen` is the client's context. If it is
+    /// `None`, a put into a register adds a sibling, and a removal applies to everything in `self`.
     ///
-    /// The reply to the client may cover what the client had seen and the event.
+    /// The context returned to the client may cover `seen` and the new event.
     ///
-    /// Panics if `seen` contains the event: then a counter was given twice, and a replica that
-    /// remembers its first use would drop the change without a word.
+    /// Panics if `seen` contains the event. That means a counter was issued twice, and a replica
+    /// that knows its first use would silently drop the change.
     pub fn change(
         &self,
         operation: &Operation,
-        seen: Option<&Context>,
-        stamp: &Stamp,
-    ) -> Result<State, Refused> {
+        seen: Option<&CausalContext>,
+        stamp: &WriteStamp,
+    ) -> Result<CrdtState, ChangeError> {
         let dot = stamp.event.dot();
         assert!(
             seen.is_none_or(|seen| !seen.contains(&dot)),
-            "the counter of {dot} was given twice"
+            "the counter of {dot} was issued twice"
         );
-        let change = Change { whole: self.context(), seen, stamp };
-        let Part { left, taken } = change.of(self.store(), &self.known(), operation, 1)?;
-        let nothing = Context::new();
-        let (context, beyond) = match (self.kind(), operation) {
-            (Kind::Register, Operation::Put { .. }) => (seen.cloned().unwrap_or_default(), nothing),
-            (Kind::Register, _) => (taken, nothing),
-            _ => (nothing, taken),
+        let change = DeltaBuilder { context: self.context(), seen, stamp };
+        let PartialDelta { content, removed } =
+            change.apply(self.store(), &self.effective_context(), operation, 1)?;
+        let empty = CausalContext::new();
+        let (context, extra_context) = match (self.kind(), operation) {
+            (Kind::Register, Operation::Put { .. }) => (seen.cloned().unwrap_or_default(), empty),
+            (Kind::Register, _) => (removed, empty),
+            _ => (empty, removed),
         };
-        Ok(State::delta(&stamp.event, left, context, beyond))
+        Ok(CrdtState::delta(&stamp.event, content, context, extra_context))
     }
 }
 
-/// A change on its way through a state.
-struct Change<'a> {
-    /// The events of which everything is in the state.
-    whole: &'a Context,
-    /// What the client had seen.
-    seen: Option<&'a Context>,
-    stamp: &'a Stamp,
+/// The inputs needed to build a delta while descending through a state.
+struct DeltaBuilder<'a> {
+    /// The events that are completely contained in the state.
+    context: &'a CausalContext,
+    /// The client's context.
+    seen: Option<&'a CausalContext>,
+    stamp: &'a WriteStamp,
 }
 
-/// What a change does in one place.
-struct Part {
-    /// What it leaves there.
-    left: Store,
-    /// What is known there after it, and no longer there.
-    taken: Context,
+/// The effect of a change at one position.
+struct PartialDelta {
+    /// The content that the change writes.
+    content: ValueStore,
+    /// The dots that the change removes.
+    removed: CausalContext,
 }
 
-impl Part {
-    fn leaving(left: Store) -> Part {
-        Part { left, taken: Context::new() }
+impl PartialDelta {
+    fn with_content(content: ValueStore) -> PartialDelta {
+        PartialDelta { content, removed: CausalContext::new() }
     }
 }
 
-impl Change<'_> {
-    /// What an operation does to one key or field, where `known` is known of dots. A map that is a
-    /// key's value is at depth 1.
-    fn of(
+impl DeltaBuilder<'_> {
+    /// Applies an operation to one key or field, whose known dots are `known`. A top-level map has
+    /// depth 1.
+    fn apply(
         &self,
-        own: &Store,
-        known: &Context,
+        own: &ValueStore,
+        known: &CausalContext,
         operation: &Operation,
         depth: usize,
-    ) -> Result<Part, Refused> {
+    ) -> Result<PartialDelta, ChangeError> {
         let dot = self.stamp.event.dot();
-        self.check_number(own, operation)?;
+        self.check_operation_id(own, operation)?;
         Ok(match (own, operation) {
-            (Store::Register(_), Operation::Put { value, expires_ms }) => Part {
-                left: Store::Register(DotFun::one(dot, self.cell(value, *expires_ms))),
-                taken: self.seen(known),
+            (ValueStore::Register(_), Operation::Put { value, expires_ms }) => PartialDelta {
+                content: ValueStore::Register(DotFun::one(dot, self.cell(value, *expires_ms))),
+                removed: self.seen(known),
             },
-            (Store::Lww(own), Operation::Put { value, expires_ms }) => {
-                Part::leaving(self.lww(own, Some(self.cell(value, *expires_ms))))
+            (ValueStore::Lww(own), Operation::Put { value, expires_ms }) => {
+                PartialDelta::with_content(self.lww(own, Some(self.cell(value, *expires_ms))))
             }
-            (Store::Lww(own), Operation::Clear) => Part::leaving(self.lww(own, None)),
-            (Store::Counter(counter), Operation::Increment(increment)) => {
-                let added = counter.increment(self.whole, &self.stamp.event, increment)?;
-                Part::leaving(Store::Counter(added))
+            (ValueStore::Lww(own), Operation::Clear) => {
+                PartialDelta::with_content(self.lww(own, None))
             }
-            (Store::Set(own), Operation::Add(elements)) => self.addition(own, elements)?,
-            (Store::Set(own), Operation::Remove(elements)) => {
-                let gone =
-                    |element: &Bytes| (element.clone(), self.seen(&own.known(element, known)));
-                let gone = names(elements)?.into_iter().map(gone);
-                Part::leaving(Store::Set(DotMap::of_sorted([], gone)))
+            (ValueStore::Counter(counter), Operation::Increment(increment)) => {
+                let added = counter.increment(self.context, &self.stamp.event, increment)?;
+                PartialDelta::with_content(ValueStore::Counter(added))
             }
-            (Store::Flag(own), Operation::Enable) => {
-                Part { left: Store::Flag(DotSet::one(dot, ())), taken: own.dots() }
+            (ValueStore::Set(own), Operation::Add(elements)) => self.addition(own, elements)?,
+            (ValueStore::Set(own), Operation::Remove(elements)) => {
+                let removed_dots =
+                    |element: &Bytes| (element.clone(), self.seen(&own.context_at(element, known)));
+                let removed_dots = unique_elements(elements)?.into_iter().map(removed_dots);
+                PartialDelta::with_content(ValueStore::Set(DotMap::from_sorted([], removed_dots)))
             }
-            (Store::Max(_), Operation::Raise(number)) => Part::leaving(Store::Max(Some(*number))),
-            (Store::Map(own), Operation::Update(fields)) => {
+            (ValueStore::Flag(own), Operation::Enable) => PartialDelta {
+                content: ValueStore::Flag(DotSet::one(dot, ())),
+                removed: own.dots(),
+            },
+            (ValueStore::Max(_), Operation::Raise(operation_id)) => {
+                PartialDelta::with_content(ValueStore::Max(Some(*operation_id)))
+            }
+            (ValueStore::Map(own), Operation::Update(fields)) => {
                 self.update(own, known, fields, depth)?
             }
-            (Store::Max(_), Operation::Clear) => return Err(Refused::MaxKeepsItsValue),
-            // its owners agree on it, and nobody changes it alone
-            (Store::Strong(_), operation) => return Err(wrong_kind(operation, Kind::Strong)),
-            (Store::Flag(_), Operation::Disable) | (_, Operation::Clear) => {
+            (ValueStore::Max(_), Operation::Clear) => return Err(ChangeError::MaxNotRemovable),
+            // Strong keys change only through consensus.
+            (ValueStore::Strong(_), operation) => return Err(wrong_kind(operation, Kind::Strong)),
+            (ValueStore::Flag(_), Operation::Disable) | (_, Operation::Clear) => {
                 self.removal(own, known)?
             }
             (other, operation) => {
@@ -168,190 +172,219 @@ impl Change<'_> {
         })
     }
 
-    /// An operation's number stands for one change, so that a repetition is recognised. Where it has
-    /// written another value this cannot be one.
-    fn check_number(&self, own: &Store, operation: &Operation) -> Result<(), Refused> {
+    /// Rejects an operation ID that has already written a different value. An ID identifies one
+    /// change, so that retries can be recognized.
+    fn check_operation_id(
+        &self,
+        own: &ValueStore,
+        operation: &Operation,
+    ) -> Result<(), ChangeError> {
         let value = match operation {
             Operation::Put { value, .. } => Some(value),
             Operation::Clear => None,
             _ => return Ok(()),
         };
-        let number = self.stamp.operation;
-        let is_other = |cell: &Cell| {
-            cell.operation == number && cell.payload.is_some() && cell.payload.as_ref() != value
+        let operation_id = self.stamp.operation;
+        let is_other = |cell: &ValueCell| {
+            cell.operation == operation_id
+                && cell.payload.is_some()
+                && cell.payload.as_ref() != value
         };
-        let is_used = number != 0
+        let is_used = operation_id != 0
             && match own {
-                Store::Register(values) => values.iter().any(|(_, cell)| is_other(cell)),
-                Store::Lww(latest) => {
+                ValueStore::Register(values) => values.iter().any(|(_, cell)| is_other(cell)),
+                ValueStore::Lww(latest) => {
                     latest.iter().filter_map(|latest| latest.value.as_ref()).any(is_other)
                 }
-                // what merges is the same whether it is done once or twice
-                Store::Counter(_)
-                | Store::Set(_)
-                | Store::Flag(_)
-                | Store::Max(_)
-                | Store::Map(_)
-                | Store::Strong(_) => false,
+                // These kinds do not record operation IDs here.
+                ValueStore::Counter(_)
+                | ValueStore::Set(_)
+                | ValueStore::Flag(_)
+                | ValueStore::Max(_)
+                | ValueStore::Map(_)
+                | ValueStore::Strong(_) => false,
             };
-        if is_used { Err(Refused::NumberUsed) } else { Ok(()) }
+        if is_used { Err(ChangeError::OperationIdReused) } else { Ok(()) }
     }
 
-    /// Elements come in, each under the new dot alone.
-    fn addition(&self, own: &DotMap<Bytes, DotSet>, elements: &[Bytes]) -> Result<Part, Refused> {
-        let elements = names(elements)?;
+    /// Adds elements, replacing the existing dots of each with the new dot.
+    fn addition(
+        &self,
+        own: &DotMap<Bytes, DotSet>,
+        elements: &[Bytes],
+    ) -> Result<PartialDelta, ChangeError> {
+        let elements = unique_elements(elements)?;
         let new = elements.iter().filter(|element| own.get(element).is_none()).count();
         if new > 0 && own.len() + new > ELEMENTS_MAX {
             let elements = own.len() + new;
-            return Err(Refused::TooManyElements { elements, elements_max: ELEMENTS_MAX });
+            return Err(ChangeError::TooManyElements { elements, elements_max: ELEMENTS_MAX });
         }
         let dot = self.stamp.event.dot();
         let before = |element: &&Bytes| Some(((*element).clone(), own.get(element)?.dots()));
         let replaced: Vec<_> = elements.iter().filter_map(before).collect();
         let added = elements.into_iter();
         let added = added.map(|element| (element.clone(), DotSet::one(dot.clone(), ())));
-        Ok(Part::leaving(Store::Set(DotMap::of_sorted(added, replaced))))
+        Ok(PartialDelta::with_content(ValueStore::Set(DotMap::from_sorted(added, replaced))))
     }
 
-    /// Fields change, each on its own.
+    /// Applies an independent change to each listed field.
     fn update(
         &self,
-        own: &DotMap<Field, Store>,
-        known: &Context,
-        fields: &[(Field, FieldChange)],
+        own: &DotMap<MapField, ValueStore>,
+        known: &CausalContext,
+        fields: &[(MapField, FieldChange)],
         depth: usize,
-    ) -> Result<Part, Refused> {
+    ) -> Result<PartialDelta, ChangeError> {
         if depth > DEPTH_MAX {
-            return Err(Refused::TooDeep { depth_max: DEPTH_MAX });
+            return Err(ChangeError::TooDeep { depth_max: DEPTH_MAX });
         }
         if fields.is_empty() {
-            return Err(Refused::Nothing);
+            return Err(ChangeError::EmptyOperation);
         }
-        let sorted: BTreeMap<&Field, &FieldChange> =
+        let sorted: BTreeMap<&MapField, &FieldChange> =
             fields.iter().map(|(field, change)| (field, change)).collect();
         if sorted.len() < fields.len() {
-            return Err(Refused::FieldTwice);
+            return Err(ChangeError::FieldTwice);
         }
-        let (mut left, mut taken) = (Vec::new(), Vec::new());
-        let (mut come, mut go) = (0, 0);
+        let (mut content, mut removed) = (Vec::new(), Vec::new());
+        let (mut added_fields, mut removed_fields) = (0, 0);
         for (field, change) in sorted {
             check_name(&field.name)?;
             let before = own.get(field);
-            let nothing = Store::empty(field.kind);
-            let store = before.unwrap_or(&nothing);
-            let known = own.known(field, known);
+            let empty = ValueStore::empty(field.kind);
+            let store = before.unwrap_or(&empty);
+            let known = own.context_at(field, known);
             let part = match change {
                 FieldChange::Remove | FieldChange::Change(Operation::Clear) => {
                     if field.kind == Kind::Max {
-                        return Err(Refused::MaxKeepsItsValue);
+                        return Err(ChangeError::MaxNotRemovable);
                     }
                     self.removal(store, &known)?
                 }
-                FieldChange::Change(operation) => self.of(store, &known, operation, depth + 1)?,
+                FieldChange::Change(operation) => {
+                    self.apply(store, &known, operation, depth + 1)?
+                }
             };
             match before {
-                None => come += usize::from(!part.left.is_empty()),
-                Some(before) if part.left.is_empty() => {
-                    go += usize::from(ends(before, &part.taken))
+                None => added_fields += usize::from(!part.content.is_empty()),
+                Some(before) if part.content.is_empty() => {
+                    removed_fields += usize::from(becomes_empty(before, &part.removed))
                 }
                 Some(_) => {}
             }
-            left.push((field.clone(), part.left));
-            taken.push((field.clone(), part.taken));
+            content.push((field.clone(), part.content));
+            removed.push((field.clone(), part.removed));
         }
-        let after = own.len() + come - go;
+        let after = own.len() + added_fields - removed_fields;
         if after > FIELDS_MAX.max(own.len()) {
-            return Err(Refused::TooManyFields { fields: after, fields_max: FIELDS_MAX });
+            return Err(ChangeError::TooManyFields { fields: after, fields_max: FIELDS_MAX });
         }
-        Ok(Part::leaving(Store::Map(DotMap::of_sorted(left, taken))))
+        Ok(PartialDelta::with_content(ValueStore::Map(DotMap::from_sorted(content, removed))))
     }
 
-    /// All that was seen in a place goes.
-    fn removal(&self, own: &Store, known: &Context) -> Result<Part, Refused> {
-        let taken = match own {
-            Store::Lww(_) | Store::Counter(_) | Store::Max(_) | Store::Strong(_) => Context::new(),
-            Store::Register(_) | Store::Set(_) | Store::Flag(_) | Store::Map(_) => self.seen(known),
+    /// Removes everything observed at this position.
+    fn removal(
+        &self,
+        own: &ValueStore,
+        known: &CausalContext,
+    ) -> Result<PartialDelta, ChangeError> {
+        let removed = match own {
+            ValueStore::Lww(_)
+            | ValueStore::Counter(_)
+            | ValueStore::Max(_)
+            | ValueStore::Strong(_) => CausalContext::new(),
+            ValueStore::Register(_)
+            | ValueStore::Set(_)
+            | ValueStore::Flag(_)
+            | ValueStore::Map(_) => self.seen(known),
         };
-        Ok(Part { left: self.removal_in_parts(own)?, taken })
+        Ok(PartialDelta { content: self.nested_removal(own)?, removed })
     }
 
-    /// What a removal says beside that what was seen is gone: what lies under no dot, and what was
-    /// known of single places, if all that the coordinator knew counts as seen.
-    fn removal_in_parts(&self, own: &Store) -> Result<Store, Refused> {
+    /// Returns the content of a removal: counter resets, LWW deletes and, if the client sent no
+    /// context, the extra contexts of nested positions.
+    fn nested_removal(&self, own: &ValueStore) -> Result<ValueStore, ChangeError> {
         Ok(match own {
-            Store::Lww(own) if own.as_ref().is_some_and(|latest| self.has_seen(latest)) => {
+            ValueStore::Lww(own) if own.as_ref().is_some_and(|latest| self.has_seen(latest)) => {
                 self.lww(own, None)
             }
-            // Also where it is gone already: not everybody has heard of that.
-            Store::Lww(Some(latest)) if latest.value.is_none() => own.clone(),
-            Store::Counter(counter) => Store::Counter(counter.reset()),
-            Store::Max(Some(_)) => return Err(Refused::MaxKeepsItsValue),
-            Store::Set(elements) => Store::Set(DotMap::of_sorted([], self.seen_notes(elements))),
-            Store::Map(fields) => {
+            // Repeat an existing delete, because other replicas may not have received it.
+            ValueStore::Lww(Some(latest)) if latest.value.is_none() => own.clone(),
+            ValueStore::Counter(counter) => ValueStore::Counter(counter.reset()),
+            ValueStore::Max(Some(_)) => return Err(ChangeError::MaxNotRemovable),
+            ValueStore::Set(elements) => {
+                ValueStore::Set(DotMap::from_sorted([], self.seen_extra_contexts(elements)))
+            }
+            ValueStore::Map(fields) => {
                 let parts = fields
                     .iter()
-                    .map(|(field, own)| Ok((field.clone(), self.removal_in_parts(own)?)));
-                let parts = parts.collect::<Result<Vec<_>, Refused>>()?;
-                Store::Map(DotMap::of_sorted(parts, self.seen_notes(fields)))
+                    .map(|(field, own)| Ok((field.clone(), self.nested_removal(own)?)));
+                let parts = parts.collect::<Result<Vec<_>, ChangeError>>()?;
+                ValueStore::Map(DotMap::from_sorted(parts, self.seen_extra_contexts(fields)))
             }
-            other => Store::empty(other.kind()),
+            other => ValueStore::empty(other.kind()),
         })
     }
 
-    fn seen_notes<K: Item, S: Content>(&self, own: &DotMap<K, S>) -> Vec<(K, Context)> {
+    fn seen_extra_contexts<K: DotItem, S: CausalContent>(
+        &self,
+        own: &DotMap<K, S>,
+    ) -> Vec<(K, CausalContext)> {
         match self.seen {
             Some(_) => Vec::new(),
-            None => own.notes().map(|(key, more)| (key.clone(), more.clone())).collect(),
+            None => {
+                own.iter_extra_contexts().map(|(key, extra)| (key.clone(), extra.clone())).collect()
+            }
         }
     }
 
-    /// What counts as seen by the client in a place where `known` is known.
-    fn seen(&self, known: &Context) -> Context {
+    /// Returns the client's context, or `known` if the client sent none.
+    fn seen(&self, known: &CausalContext) -> CausalContext {
         self.seen.unwrap_or(known).clone()
     }
 
-    /// Whether there is a value, and it was seen.
+    /// Returns true if there is a value and the client has observed it.
     fn has_seen(&self, latest: &Lww) -> bool {
         latest.value.is_some() && self.seen.is_none_or(|seen| seen.contains(&latest.dot))
     }
 
-    fn cell(&self, value: &Bytes, expires_ms: Option<u64>) -> Cell {
-        let Stamp { wall_ms, operation, .. } = *self.stamp;
-        Cell { payload: Some(value.clone()), written_ms: wall_ms, expires_ms, operation }
+    fn cell(&self, value: &Bytes, expires_ms: Option<u64>) -> ValueCell {
+        let WriteStamp { wall_ms, operation, .. } = *self.stamp;
+        ValueCell { payload: Some(value.clone()), written_ms: wall_ms, expires_ms, operation }
     }
 
-    /// A value later than the one that the coordinator knows: who has seen that one replaces it,
-    /// whatever the clocks say.
-    fn lww(&self, own: &Option<Box<Lww>>, value: Option<Cell>) -> Store {
+    /// Builds an LWW value with a timestamp above the current one, so that it wins regardless of
+    /// clock skew.
+    fn lww(&self, own: &Option<Box<Lww>>, value: Option<ValueCell>) -> ValueStore {
         let known = own.as_ref().map(|own| own.at).unwrap_or_default();
         let (at, dot) = (self.stamp.at.max(known.next_after(0)), self.stamp.event.dot());
-        Store::Lww(Some(Box::new(Lww { at, dot, value })))
+        ValueStore::Lww(Some(Box::new(Lww { at, dot, value })))
     }
 }
 
-fn wrong_kind(operation: &Operation, kind: Kind) -> Refused {
-    Refused::WrongKind { operation: operation.word(), kind }
+fn wrong_kind(operation: &Operation, kind: Kind) -> ChangeError {
+    ChangeError::WrongKind { operation: operation.name(), kind }
 }
 
-/// Whether nothing is left of a field once `taken` is gone.
-fn ends(before: &Store, taken: &Context) -> bool {
+/// Returns true if the field is empty after the dots in `removed` are dropped.
+fn becomes_empty(before: &ValueStore, removed: &CausalContext) -> bool {
     let mut rest = before.clone();
-    rest.forget(taken, taken);
+    rest.remove_observed(removed, removed);
     rest.is_empty()
 }
 
-/// A client's list of elements, in order and each once.
-fn names(elements: &[Bytes]) -> Result<BTreeSet<&Bytes>, Refused> {
+/// Validates, sorts and deduplicates a client's list of elements.
+fn unique_elements(elements: &[Bytes]) -> Result<BTreeSet<&Bytes>, ChangeError> {
     if elements.is_empty() {
-        return Err(Refused::Nothing);
+        return Err(ChangeError::EmptyOperation);
     }
     elements.iter().try_for_each(check_name)?;
     Ok(elements.iter().collect())
 }
 
-fn check_name(name: &Bytes) -> Result<(), Refused> {
+fn check_name(name: &Bytes) -> Result<(), ChangeError> {
     if name.len() > NAME_BYTES_MAX {
-        return Err(Refused::NameTooLong { bytes: name.len(), bytes_max: NAME_BYTES_MAX });
+        return Err(ChangeError::NameTooLong { bytes: name.len(), bytes_max: NAME_BYTES_MAX });
     }
     Ok(())
 }

@@ -1,16 +1,17 @@
-//! The causal context (a version vector with gaps): exactly which events of a key are known.
+//! The causal context: a version vector with gaps that records exactly which events of a key are
+//! known.
 //!
-//! A version vector says "everything of this actor up to 7". After a node has lost and regained
-//! part of its memory that is a lie, and the lie erases writes: whoever holds event 5 believes it
-//! was seen and replaced. A [`Context`] keeps the gaps: `n1.0:(0,4] n1.0:(6,7]` knows events 1 to 4
-//! and 7 of that actor and says nothing about 5 and 6. Nearly always there is one interval per
-//! actor, and then it costs what a version vector costs.
+//! A plain version vector claims all events of an actor up to some counter, such as 7. After a node
+//! loses and partly regains its data, that claim is false and destroys writes: a replica that holds
+//! event 5 concludes that it was overwritten. A [`CausalContext`] preserves the gaps:
+//! `n1.0:(0,4] n1.0:(6,7]` contains events 1 to 4 and 7, but not 5 and 6. There is almost always
+//! one interval per actor, which costs about the same as a version vector.
 //!
-//! In memory it is one flat list, sorted by (actor, lo), so every operation is a walk or a binary
-//! search:
+//! The intervals are stored in one list sorted by (actor, lo), so every operation is a linear scan
+//! or a binary search:
 //!
 //! ```text
-//!   [ n1.0 (0,4] | n1.0 (6,7] | n2.0 (3,9] ]      disjoint and never touching:
+//!   [ n1.0 (0,4] | n1.0 (6,7] | n2.0 (3,9] ]      disjoint and never adjacent:
 //!                                                 (0,4] and (4,7] become (0,7]
 //! ```
 
@@ -19,56 +20,56 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::{
-    Actor, Dot, Event,
-    codec::{DecodeError, Reader, write_varint},
+    Actor, Dot, DotEvent,
+    codec::{ByteReader, DecodeError, write_varint},
 };
 
-/// Exactly which events of one key are known.
+/// The exact set of known events of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Context {
-    /// Sorted by (actor, lo); within one actor disjoint and not touching.
-    intervals: Vec<Interval>,
+pub struct CausalContext {
+    /// Sorted by (actor, lo). Intervals of one actor are disjoint and not adjacent.
+    intervals: Vec<DotInterval>,
 }
 
-/// "Every event of `actor` on this key with a counter in (lo, hi]."
+/// All events of `actor` on this key with a counter in (lo, hi].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Interval {
-    /// Whose events.
+pub struct DotInterval {
+    /// The actor that issued the events.
     pub actor: Actor,
-    /// Open lower end.
+    /// The exclusive lower bound.
     pub lo: u64,
-    /// Closed upper end, greater than `lo`.
+    /// The inclusive upper bound, greater than `lo`.
     pub hi: u64,
 }
 
-/// So many intervals are looked through faster than halved. Nearly every context has one per owner,
-/// and a join asks it for each element of a set.
-const SHORT: usize = 8;
+/// The interval count up to which a linear search beats a binary search. Most contexts have one
+/// interval per owner, and a join performs a lookup for each set element.
+const LINEAR_SEARCH_MAX: usize = 8;
 
-impl Context {
-    /// Knows nothing.
-    pub const fn new() -> Context {
-        Context { intervals: Vec::new() }
+impl CausalContext {
+    /// Creates an empty context.
+    pub const fn new() -> CausalContext {
+        CausalContext { intervals: Vec::new() }
     }
 
-    /// Whether nothing at all is known.
+    /// Returns true if the context contains no events.
     pub fn is_empty(&self) -> bool {
         self.intervals.is_empty()
     }
 
-    /// Whether this one event is known.
+    /// Returns true if the context contains this dot.
     pub fn contains(&self, dot: &Dot) -> bool {
         let holds =
-            |i: &Interval| i.actor == dot.actor && i.lo < dot.counter && dot.counter <= i.hi;
-        if self.intervals.len() <= SHORT {
+            |i: &DotInterval| i.actor == dot.actor && i.lo < dot.counter && dot.counter <= i.hi;
+        if self.intervals.len() <= LINEAR_SEARCH_MAX {
             return self.intervals.iter().any(holds);
         }
         let before = self.intervals.partition_point(|i| (i.actor, i.lo) < (dot.actor, dot.counter));
         before > 0 && holds(&self.intervals[before - 1])
     }
 
-    /// Whether everything that `other` knows is known here too.
-    pub fn covers(&self, other: &Context) -> bool {
+    /// Returns true if the context contains every event of `other`.
+    pub fn covers(&self, other: &CausalContext) -> bool {
         other.intervals.iter().all(|wanted| {
             let upto =
                 self.intervals.partition_point(|i| (i.actor, i.lo) <= (wanted.actor, wanted.lo));
@@ -79,27 +80,28 @@ impl Context {
         })
     }
 
-    /// Learns an event and what its coordinator claims with it.
-    pub fn add(&mut self, event: &Event) {
+    /// Adds the interval covered by an event.
+    pub fn add(&mut self, event: &DotEvent) {
         self.add_interval(event.actor, event.after, event.counter);
     }
 
-    /// Learns the events (lo, hi] of `actor`. Panics unless `lo < hi`.
+    /// Adds the events (lo, hi] of `actor`. Panics unless `lo < hi`.
     pub fn add_interval(&mut self, actor: Actor, lo: u64, hi: u64) {
         assert!(lo < hi, "an interval holds at least one event");
-        // What it touches: neighbours that end at or after `lo` and begin at or before `hi`.
+        // Find the overlapping or adjacent intervals, which end at or after `lo` and start at or
+        // before `hi`.
         let start = self.intervals.partition_point(|i| (i.actor, i.hi) < (actor, lo));
         let end = self.intervals.partition_point(|i| (i.actor, i.lo) <= (actor, hi));
         let touched = &self.intervals[start..end];
         let lo = touched.first().map_or(lo, |first| lo.min(first.lo));
         let hi = touched.last().map_or(hi, |last| hi.max(last.hi));
-        self.intervals.splice(start..end, [Interval { actor, lo, hi }]);
+        self.intervals.splice(start..end, [DotInterval { actor, lo, hi }]);
     }
 
-    /// Learns everything that `other` knows. Linear in both.
-    pub fn join(&mut self, other: &Context) {
+    /// Adds all events of `other`, in linear time.
+    pub fn join(&mut self, other: &CausalContext) {
         if self.covers(other) {
-            return; // the usual case: the record has seen what the request's context had seen
+            return; // the common case: the record already covers the request's context
         }
         let ours = std::mem::take(&mut self.intervals);
         self.intervals.reserve(ours.len() + other.intervals.len());
@@ -113,8 +115,8 @@ impl Context {
         }
     }
 
-    /// What is known here and not to `other`. Linear in both.
-    pub fn without(&self, other: &Context) -> Context {
+    /// Returns the events that are not in `other`, in linear time.
+    pub fn without(&self, other: &CausalContext) -> CausalContext {
         let mut rest = Vec::new();
         let mut theirs = other.intervals.as_slice();
         for own in &self.intervals {
@@ -123,51 +125,53 @@ impl Context {
             let mut lo = own.lo;
             for cut in theirs.iter().take_while(|cut| cut.actor == own.actor && cut.lo < own.hi) {
                 if lo < cut.lo {
-                    rest.push(Interval { actor: own.actor, lo, hi: cut.lo });
+                    rest.push(DotInterval { actor: own.actor, lo, hi: cut.lo });
                 }
                 lo = lo.max(cut.hi);
             }
             if lo < own.hi {
-                rest.push(Interval { lo, ..*own });
+                rest.push(DotInterval { lo, ..*own });
             }
         }
-        Context { intervals: rest }
+        CausalContext { intervals: rest }
     }
 
-    /// At most so many intervals of it: those that hold one of these events, and else the highest, which were given last.
+    /// Returns at most `intervals_max` intervals, preferring those that contain one of `dots` and
+    /// then those with the highest counters.
     ///
-    /// Whoever knows less claims less. So where a context is too long for a client this may stand in for it: a put with it
-    /// replaces the values under these dots.
+    /// A subset of a context is always safe to use, so this can substitute for a context that is
+    /// too large for a client. A put with it still replaces the values under `dots`.
     #[must_use]
-    pub fn abridged(&self, intervals_max: usize, dots: &[Dot]) -> Context {
-        let holds = |own: &Interval, dot: &Dot| {
+    pub fn truncated(&self, intervals_max: usize, dots: &[Dot]) -> CausalContext {
+        let holds = |own: &DotInterval, dot: &Dot| {
             own.actor == dot.actor && own.lo < dot.counter && dot.counter <= own.hi
         };
-        let ranked = |own: &Interval| (dots.iter().any(|dot| holds(own, dot)), own.hi);
+        let ranked = |own: &DotInterval| (dots.iter().any(|dot| holds(own, dot)), own.hi);
         let mut intervals = self.intervals.clone();
         intervals.sort_by_key(|own| std::cmp::Reverse(ranked(own)));
         intervals.truncate(intervals_max);
         intervals.sort_by_key(|own| (own.actor, own.lo));
-        Context { intervals }
+        CausalContext { intervals }
     }
 
-    /// How many intervals there are in all: the measure of a context's size.
+    /// Returns the number of intervals, which determines the size of the context.
     pub fn intervals(&self) -> usize {
         self.intervals.len()
     }
 
-    /// Whose events are known, in ascending order, each once.
+    /// Returns the distinct actors in ascending order.
     pub fn actors(&self) -> impl Iterator<Item = Actor> {
         self.intervals.chunk_by(|a, b| a.actor == b.actor).map(|own| own[0].actor)
     }
 
-    /// All intervals in ascending order of (actor, lo).
-    pub fn iter(&self) -> impl Iterator<Item = Interval> {
+    /// Returns all intervals in ascending order of (actor, lo).
+    pub fn iter(&self) -> impl Iterator<Item = DotInterval> {
         self.intervals.iter().copied()
     }
 
-    /// Adds an interval that sorts behind all others, melting it into the last one if they touch.
-    fn append(&mut self, next: Interval) {
+    /// Appends an interval that sorts last, merging it with the previous one if they overlap or are
+    /// adjacent.
+    fn append(&mut self, next: DotInterval) {
         match self.intervals.last_mut() {
             Some(last) if last.actor == next.actor && next.lo <= last.hi => {
                 last.hi = last.hi.max(next.hi);
@@ -198,16 +202,16 @@ impl Context {
         }
     }
 
-    /// The canonical bytes: equal contexts, equal bytes.
+    /// Returns the canonical encoding.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(1 + 8 * self.intervals.len());
         self.encode_into(&mut out);
         out
     }
 
-    /// Reads one context off the front.
-    pub fn decode_from(reader: &mut Reader) -> Result<Context, DecodeError> {
-        let mut context = Context::new();
+    /// Decodes one context from the reader.
+    pub fn decode_from(reader: &mut ByteReader) -> Result<CausalContext, DecodeError> {
+        let mut context = CausalContext::new();
         for _ in 0..reader.count(ACTOR_BYTES_MIN)? {
             let actor = Actor::new(reader.varint_u32()?, reader.varint_u32()?);
             if context.intervals.last().is_some_and(|last| last.actor >= actor) {
@@ -227,28 +231,28 @@ impl Context {
                 let lo = end.checked_add(gap).ok_or(DecodeError::Number)?;
                 let hi = lo.checked_add(len).filter(|hi| *hi <= COUNTER_MAX);
                 end = hi.ok_or(DecodeError::Number)?;
-                context.intervals.push(Interval { actor, lo, hi: end });
+                context.intervals.push(DotInterval { actor, lo, hi: end });
             }
         }
         Ok(context)
     }
 
-    /// Reads the canonical bytes of one context and refuses everything else.
-    pub fn decode(input: &Bytes) -> Result<Context, DecodeError> {
-        let mut reader = Reader::new(input.clone());
-        let context = Context::decode_from(&mut reader)?;
+    /// Decodes exactly one canonically encoded context.
+    pub fn decode(input: &Bytes) -> Result<CausalContext, DecodeError> {
+        let mut reader = ByteReader::new(input.clone());
+        let context = CausalContext::decode_from(&mut reader)?;
         reader.finish()?;
         Ok(context)
     }
 }
 
-/// For people: `n1.0:(0,4] n2.0:(3,9]`, or `nothing`.
-impl fmt::Display for Context {
+/// Formats as `n1.0:(0,4] n2.0:(3,9]`, or `nothing`.
+impl fmt::Display for CausalContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_empty() {
             return f.write_str("nothing");
         }
-        for (index, Interval { actor, lo, hi }) in self.iter().enumerate() {
+        for (index, DotInterval { actor, lo, hi }) in self.iter().enumerate() {
             let space = if index == 0 { "" } else { " " };
             write!(f, "{space}{actor}:({lo},{hi}]")?;
         }
@@ -256,11 +260,11 @@ impl fmt::Display for Context {
     }
 }
 
-/// The greatest counter that is read. Honest ones rise with the time of day and get there in 30,000 years; a greater one is forged,
-/// and would leave its actor nothing to count with.
+/// The largest counter that is decoded. Real counters follow the wall clock and reach it in 30,000
+/// years. A larger one is forged and would exhaust its actor's counter space.
 pub const COUNTER_MAX: u64 = 1 << 60;
 
-/// Gap and length, a byte each.
+/// One byte each for the gap and the length.
 const INTERVAL_BYTES_MIN: usize = 2;
 /// Node, incarnation, number of intervals and one interval.
 const ACTOR_BYTES_MIN: usize = 3 + INTERVAL_BYTES_MIN;

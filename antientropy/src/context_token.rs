@@ -1,8 +1,8 @@
-//! Context tokens: contexts in the hands of clients, bound to their key.
+//! Context tokens: causal contexts given to clients and bound to one key.
 //!
-//! A client carries the context of what it read to its next write. If it came with another key, the
-//! write would erase events there that it never saw: counters of one key mean nothing on another.
-//! So a context leaves the cluster sealed:
+//! A client passes the context of a read to its next write. Used on another key, the context would
+//! remove values that the client never saw. Contexts are therefore authenticated before they leave
+//! the cluster:
 //!
 //! ```text
 //!   0        1                    5                      13                     len - 16
@@ -12,40 +12,40 @@
 //!   +--------+--------------------+----------------------+----------------------+-----------+
 //! ```
 //!
-//! The tag is keyed blake3 over (format, cluster id, bucket id, key with its length, context) under
-//! the cluster's secret, and it alone decides. The fingerprints are plain hashes that anyone can
-//! make; they are there so that an honest mistake gets its name ("this token belongs to another
-//! key") instead of "forged".
+//! The tag is a BLAKE3 MAC of the format, cluster ID, bucket ID, length-prefixed key and context,
+//! keyed with the cluster secret. Only the tag provides security. The fingerprints are unkeyed
+//! hashes that allow a more helpful error than "forged" when a token is used with the wrong key or
+//! cluster.
 
 use std::{fmt, sync::LazyLock};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::Context;
+use crate::CausalContext;
 
-/// The most intervals a client's token may have. Reason: a context costs the replicas memory for
-/// ever, and an honest one has about as many intervals as the key has had coordinators. Records may
-/// exceed it: such a read gives a shorter token ([`Context::abridged`]) or none.
+/// The maximum number of intervals in a client's token. Replicas store contexts indefinitely, and a
+/// legitimate context has about one interval per coordinator of the key. If a record exceeds the
+/// limit, a read returns a shorter token ([`CausalContext::truncated`]) or none.
 pub const INTERVALS_MAX: usize = 1024;
 
-/// The key under which a cluster seals contexts. Never shown.
+/// The secret key that authenticates context tokens. It is redacted in debug output.
 #[derive(Clone)]
-pub struct Secret(pub [u8; 32]);
+pub struct ClusterSecret(pub [u8; 32]);
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for ClusterSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret(hidden)")
     }
 }
 
-/// A context, sealed for one key of one bucket in one cluster.
+/// An authenticated context that is valid for one key of one bucket in one cluster.
 ///
 /// ```
-/// use atoll_antientropy::{Actor, ContextToken, Event, Secret, TokenError};
+/// use atoll_antientropy::{Actor, ContextToken, Event, ClusterSecret, TokenError};
 ///
-/// let (secret, cluster, bucket) = (Secret([7; 32]), [1; 16], [2; 16]);
-/// let context = Event::alone(Actor::new(1, 0), 4).context();
+/// let (secret, cluster, bucket) = (ClusterSecret([7; 32]), [1; 16], [2; 16]);
+/// let context = Event::single(Actor::new(1, 0), 4).context();
 /// let token = ContextToken::seal(&secret, &cluster, &bucket, b"tea", &context);
 /// assert_eq!(token.open(&secret, &cluster, &bucket, b"tea"), Ok(context));
 /// assert_eq!(token.open(&secret, &cluster, &bucket, b"milk"), Err(TokenError::OtherKey));
@@ -53,21 +53,21 @@ impl fmt::Debug for Secret {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContextToken(Bytes);
 
-/// Why a token was refused. The caller must read the key again to get a good one; nothing was
-/// changed.
+/// The reason why a token was rejected. Nothing was changed, and the client must read the key again
+/// to get a valid token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// These bytes are no token that this version knows.
+    /// The bytes are not a token in a supported format.
     #[error("not a context token")]
     Malformed,
-    /// Another cluster made this token.
+    /// The token was issued by another cluster.
     #[error("the context token belongs to another cluster")]
     OtherCluster,
-    /// The token was given out for another key or bucket.
+    /// The token was issued for another key or bucket.
     #[error("the context token belongs to another key or bucket")]
     OtherKey,
-    /// The token names this key, but this cluster did not seal it.
-    #[error("the context token is not genuine")]
+    /// The fingerprints match, but the authentication tag is invalid.
+    #[error("the context token failed authentication")]
     Forged,
     /// The context has more than [`INTERVALS_MAX`] intervals.
     #[error("the context token has more than {INTERVALS_MAX} intervals")]
@@ -75,14 +75,14 @@ pub enum TokenError {
 }
 
 impl ContextToken {
-    /// Seals a context for one key. One with more than [`INTERVALS_MAX`] intervals can be sealed
-    /// but never opened: give the client no token then.
+    /// Creates a token for one key. A context with more than [`INTERVALS_MAX`] intervals can be
+    /// sealed but not opened, so the caller must not return such a token to a client.
     pub fn seal(
-        secret: &Secret,
+        secret: &ClusterSecret,
         cluster: &[u8; 16],
         bucket: &[u8; 16],
         key: &[u8],
-        context: &Context,
+        context: &CausalContext,
     ) -> ContextToken {
         let mut token = vec![FORMAT];
         token.extend_from_slice(&cluster_fingerprint(cluster));
@@ -93,14 +93,14 @@ impl ContextToken {
         ContextToken(token.into())
     }
 
-    /// The context, if this cluster sealed it for this key.
+    /// Verifies the token for this cluster and key, and returns its context.
     pub fn open(
         &self,
-        secret: &Secret,
+        secret: &ClusterSecret,
         cluster: &[u8; 16],
         bucket: &[u8; 16],
         key: &[u8],
-    ) -> Result<Context, TokenError> {
+    ) -> Result<CausalContext, TokenError> {
         let context = self.context_bytes()?;
         if self.0[1..5] != cluster_fingerprint(cluster) {
             return Err(TokenError::OtherCluster);
@@ -109,24 +109,24 @@ impl ContextToken {
             return Err(TokenError::OtherKey);
         }
         let claimed = &self.0[HEADER_BYTES + context.len()..];
-        if !same_in_constant_time(&tag(secret, cluster, bucket, key, &context), claimed) {
+        if !constant_time_eq(&tag(secret, cluster, bucket, key, &context), claimed) {
             return Err(TokenError::Forged);
         }
         bounded(&context)
     }
 
-    /// The context as the token claims it, **not verified**: for clients and measurements, which
-    /// have no secret.
-    pub fn peek(&self) -> Result<Context, TokenError> {
+    /// Returns the context **without verifying** it. Used by clients and benchmarks, which do not
+    /// have the secret.
+    pub fn peek(&self) -> Result<CausalContext, TokenError> {
         bounded(&self.context_bytes()?)
     }
 
-    /// The token as it travels.
+    /// Returns the encoded token.
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
     }
 
-    /// What lies between header and tag, if there is room for both and the format is ours.
+    /// Checks the format and length, and returns the bytes between header and tag.
     fn context_bytes(&self) -> Result<Bytes, TokenError> {
         if self.0.first() != Some(&FORMAT) || self.0.len() < HEADER_BYTES + TAG_BYTES {
             return Err(TokenError::Malformed);
@@ -139,14 +139,14 @@ impl ContextToken {
     }
 }
 
-/// Takes any bytes as they came from outside; [`open`](ContextToken::open) judges them.
+/// Wraps untrusted bytes, which [`open`](ContextToken::open) validates.
 impl From<Bytes> for ContextToken {
     fn from(bytes: Bytes) -> ContextToken {
         ContextToken(bytes)
     }
 }
 
-/// As hexadecimal digits.
+/// Formats as hexadecimal digits.
 impl fmt::Debug for ContextToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ContextToken(")?;
@@ -155,8 +155,8 @@ impl fmt::Debug for ContextToken {
     }
 }
 
-fn bounded(context: &Bytes) -> Result<Context, TokenError> {
-    let context = Context::decode(context).map_err(|_| TokenError::Malformed)?;
+fn bounded(context: &Bytes) -> Result<CausalContext, TokenError> {
+    let context = CausalContext::decode(context).map_err(|_| TokenError::Malformed)?;
     if context.intervals() > INTERVALS_MAX {
         return Err(TokenError::TooLong);
     }
@@ -164,7 +164,7 @@ fn bounded(context: &Bytes) -> Result<Context, TokenError> {
 }
 
 fn tag(
-    secret: &Secret,
+    secret: &ClusterSecret,
     cluster: &[u8; 16],
     bucket: &[u8; 16],
     key: &[u8],
@@ -172,33 +172,33 @@ fn tag(
 ) -> [u8; TAG_BYTES] {
     let mut hasher = blake3::Hasher::new_keyed(&secret.0);
     hasher.update(&[FORMAT]).update(cluster).update(bucket);
-    // With its length, so that no byte can move from the key into the context.
+    // The length prefix makes the boundary between key and context unambiguous.
     hasher.update(&(key.len() as u64).to_be_bytes()).update(key);
     hasher.update(context);
     first_bytes(&hasher.finalize())
 }
 
-/// What hashes of one purpose begin with: that is half of the work, and always the same.
-static OF_CLUSTER: LazyLock<blake3::Hasher> =
+/// Pre-initialized hashers, because key derivation is half of the work and always the same.
+static CLUSTER_HASHER: LazyLock<blake3::Hasher> =
     LazyLock::new(|| blake3::Hasher::new_derive_key("atoll context token, cluster fingerprint"));
-static OF_KEY: LazyLock<blake3::Hasher> =
+static KEY_HASHER: LazyLock<blake3::Hasher> =
     LazyLock::new(|| blake3::Hasher::new_derive_key("atoll context token, key fingerprint"));
 
 fn cluster_fingerprint(cluster: &[u8; 16]) -> [u8; 4] {
-    first_bytes(&OF_CLUSTER.clone().update(cluster).finalize())
+    first_bytes(&CLUSTER_HASHER.clone().update(cluster).finalize())
 }
 
 fn key_fingerprint(bucket: &[u8; 16], key: &[u8]) -> [u8; 8] {
-    first_bytes(&OF_KEY.clone().update(bucket).update(key).finalize())
+    first_bytes(&KEY_HASHER.clone().update(bucket).update(key).finalize())
 }
 
 fn first_bytes<const N: usize>(hash: &blake3::Hash) -> [u8; N] {
     std::array::from_fn(|index| hash.as_bytes()[index])
 }
 
-/// Compares tags without telling by its duration how many bytes were right: `blake3::Hash` compares
-/// in constant time, so both are widened into one.
-fn same_in_constant_time(tag: &[u8; TAG_BYTES], claimed: &[u8]) -> bool {
+/// Compares tags in constant time by widening both to `blake3::Hash`, whose equality is
+/// constant-time.
+fn constant_time_eq(tag: &[u8; TAG_BYTES], claimed: &[u8]) -> bool {
     let widened = |bytes: &[u8]| {
         let mut wide = [0; blake3::OUT_LEN];
         wide[..TAG_BYTES].copy_from_slice(bytes);
@@ -207,12 +207,12 @@ fn same_in_constant_time(tag: &[u8; TAG_BYTES], claimed: &[u8]) -> bool {
     widened(tag) == widened(claimed)
 }
 
-/// The layout above. Another layout gets another number.
+/// The format number of the layout above.
 const FORMAT: u8 = 1;
-/// Format, cluster fingerprint, key fingerprint.
+/// The size of the format byte and both fingerprints.
 const HEADER_BYTES: usize = 1 + 4 + 8;
-/// 128 bits: as hard to guess as a key of that size.
+/// The size of the 128-bit authentication tag.
 const TAG_BYTES: usize = 16;
-/// More than [`INTERVALS_MAX`] intervals of distinct actors with the longest numbers take (31 bytes
-/// each). Beyond that a token is refused before it is hashed.
+/// An upper bound on the encoded size of [`INTERVALS_MAX`] intervals (at most 31 bytes each). A
+/// longer token is rejected before it is hashed.
 const CONTEXT_BYTES_MAX: usize = 32 * (INTERVALS_MAX + 1);

@@ -1,79 +1,78 @@
-//! A counter: what every session has added in all, and how much of it a reset has seen.
+//! A counter CRDT that stores a running total and a reset point per session.
 //!
-//! A session counts its own changes and sends its running *total*, not the difference: (sequence
-//! number, total). The greater sequence number wins, so a repeated, late or reordered increment
-//! changes nothing, at any time and at any coordinator, and an increment whose fate is unknown
-//! becomes certain with the session's next one. A reset remembers the totals that the resetter saw;
-//! what is counted beyond them, or was counted where the resetter could not see it, stays.
+//! A session sends a sequence number and its running *total* instead of a difference. The higher
+//! sequence number wins, so duplicate, late or reordered increments are harmless at any
+//! coordinator, and an increment with an unknown outcome is confirmed by the session's next one. A
+//! reset records the totals that it observed; later and concurrent increments survive.
 //!
 //! ```text
 //!   value = sum over all sessions of (total now - total at the last reset)
 //! ```
 //!
-//! Sessions are never folded into a sum: a late retry of a folded session would count twice. An
-//! operation that bears a number is a session of one increment.
+//! Sessions are never folded into a sum, because a late retry would then count twice. An increment
+//! with an operation ID is a session of one increment.
 //!
-//! **Increments without a session** get one from their coordinator: a *chain*, named by its first
-//! dot, whose sequence numbers are the counters of its events. An event may continue the actor's
-//! chain from its last link only if no later event of the actor has continued it already; else two
-//! links would carry the same sequence of sums apart, and the greater would swallow the other. The
-//! coordinator can tell: the event claims that of its actor's events on this key there is none in
-//! (after, counter], and the context says which of those up to `after` the state at hand has heard.
-//! If it has heard *all* from the last link on, and none of them is a later link, there is none.
-//! After a crash, in another role or without memory one of the two does not hold: the event then
-//! stands alone, or the state has not heard of what came before it; and a new chain begins, beside
-//! which the old one stays what it is.
+//! **Increments without a session** are grouped by their coordinator into a *chain*, which is
+//! identified by its first dot and uses event counters as sequence numbers. An event may extend the
+//! actor's chain only if no later event has already extended it. Otherwise the chain would fork,
+//! and the branch with the higher sequence number would overwrite the other.
+//!
+//! The coordinator can verify this: the event asserts that its actor has no other event on this key
+//! in (after, counter], and the context shows which events up to `after` the state contains. If it
+//! contains *all* events since the last link, the chain has not been extended. After a crash, a
+//! role change or data loss, the event covers only itself or the context has a gap. A new chain
+//! then starts, and the old one remains unchanged.
 
 use crate::{
-    Context, Dot, Event, Increment, Refused, SESSIONS_FREE, SESSIONS_MAX,
-    codec::{DecodeError, Reader, write_signed, write_varint},
-    dots::{DOT_BYTES_MIN, RESERVED_MAX, decode_dot, encode_dot, find, weave},
+    CausalContext, ChangeError, Dot, DotEvent, Increment, SESSIONS_FREE, SESSIONS_MAX,
+    codec::{ByteReader, DecodeError, write_signed, write_varint},
+    dots::{DOT_BYTES_MIN, RESERVED_MAX, decode_dot, encode_dot, find, merge_sorted},
 };
 
-/// Session -> what it has added.
+/// A map from each session to its totals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counter {
-    /// Sorted by session, each once.
-    sessions: Vec<(Session, Tally)>,
+    /// Sorted by session, without duplicates.
+    sessions: Vec<(CounterSource, CounterSessionTotals)>,
 }
 
-/// Who adds.
+/// The source of a series of increments.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Session {
-    /// A coordinator, for clients without a session. The dot is that of the first event.
+enum CounterSource {
+    /// A coordinator's chain for clients without a session, identified by its first dot.
     Chain(Dot),
-    /// A client; the number is its own.
+    /// A client session with a client-chosen ID.
     Client(u128),
 }
 
-/// What a session has added.
+/// The current total of a session and its total at the last reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Tally {
-    now: Total,
-    /// What the last reset had seen of it; never more than `now`.
-    reset: Option<Total>,
+struct CounterSessionTotals {
+    now: SequencedTotal,
+    /// The total observed by the last reset. Never newer than `now`.
+    reset: Option<SequencedTotal>,
 }
 
-/// The greater sequence number wins. (Of two totals under one number the greater: replicas
-/// must become equal all the same. Whoever knows the first refuses the second, so this needs a client
-/// that gives a number twice and two coordinators that do not hear each other.)
+/// A running total, ordered by sequence number. Ties are broken by the total so that replicas
+/// converge. A tie requires a client that reuses a sequence number at two disconnected
+/// coordinators, because a coordinator that knows the first total rejects the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Total {
+struct SequencedTotal {
     sequence: u64,
     total: i64,
 }
 
-impl Tally {
-    fn of(sequence: u64, total: i64) -> Tally {
-        Tally { now: Total { sequence, total }, reset: None }
+impl CounterSessionTotals {
+    fn new(sequence: u64, total: i64) -> CounterSessionTotals {
+        CounterSessionTotals { now: SequencedTotal { sequence, total }, reset: None }
     }
 
-    fn join(&mut self, other: Tally) {
+    fn join(&mut self, other: CounterSessionTotals) {
         self.now = self.now.max(other.now);
         self.reset = self.reset.max(other.reset);
     }
 
-    /// How much it adds to the counter's value.
+    /// Returns this session's contribution to the counter.
     fn value(&self) -> i128 {
         i128::from(self.now.total) - self.reset.map_or(0, |reset| i128::from(reset.total))
     }
@@ -84,12 +83,13 @@ impl Tally {
 }
 
 impl Counter {
-    /// The sum. Increments are refused beyond 64 bits, but two sides may each come close.
+    /// Returns the sum. Increments beyond 64 bits are rejected, but merging replicas can exceed
+    /// that range.
     pub fn value(&self) -> i128 {
         self.sessions.iter().map(|(_, tally)| tally.value()).sum()
     }
 
-    /// Whether anything was counted since the last reset.
+    /// Returns true if there was an increment since the last reset.
     pub fn is_alive(&self) -> bool {
         self.sessions.iter().any(|(_, tally)| tally.is_beyond_reset())
     }
@@ -98,89 +98,98 @@ impl Counter {
         self.sessions.is_empty()
     }
 
-    /// What an increment adds, given that `context` is all that is known with this counter.
+    /// Returns the delta for an increment. `context` is the context of the state that contains this
+    /// counter.
     pub fn increment(
         &self,
-        context: &Context,
-        event: &Event,
+        context: &CausalContext,
+        event: &DotEvent,
         increment: &Increment,
-    ) -> Result<Counter, Refused> {
+    ) -> Result<Counter, ChangeError> {
         let (session, tally) = match *increment {
             Increment::Session { session, sequence, total } => {
-                (Session::Client(session), Tally::of(sequence, total))
+                (CounterSource::Client(session), CounterSessionTotals::new(sequence, total))
             }
             Increment::Once(number) => match self.chain(context, event) {
                 Some((first, total)) => {
-                    let total = total.checked_add(number).ok_or(Refused::CounterOverflow)?;
-                    (Session::Chain(first), Tally::of(event.counter, total))
+                    let total = total.checked_add(number).ok_or(ChangeError::CounterOverflow)?;
+                    (CounterSource::Chain(first), CounterSessionTotals::new(event.counter, total))
                 }
-                None => (Session::Chain(event.dot()), Tally::of(event.counter, number)),
+                None => (
+                    CounterSource::Chain(event.dot()),
+                    CounterSessionTotals::new(event.counter, number),
+                ),
             },
         };
         let before = find(&self.sessions, &session);
-        if before.is_none() && !self.has_room(&session) {
-            return Err(Refused::TooManySessions { sessions_max: SESSIONS_MAX });
+        if before.is_none() && !self.has_capacity(&session) {
+            return Err(ChangeError::TooManySessions { sessions_max: SESSIONS_MAX });
         }
-        let other_total = |before: &Tally| {
+        let other_total = |before: &CounterSessionTotals| {
             before.now.sequence == tally.now.sequence && before.now.total != tally.now.total
         };
         if before.is_some_and(other_total) {
-            return Err(Refused::NumberUsed);
+            return Err(ChangeError::OperationIdReused);
         }
         let mut after = tally;
         before.into_iter().for_each(|before| after.join(*before));
         let value_before = self.value();
-        let value = value_before - before.map_or(0, Tally::value) + after.value();
+        let value = value_before - before.map_or(0, CounterSessionTotals::value) + after.value();
         let range = i128::from(i64::MIN)..=i128::from(i64::MAX);
-        let leaves = |value: i128| (value - value.clamp(*range.start(), *range.end())).abs();
-        if leaves(value) > leaves(value_before) {
-            return Err(Refused::CounterOverflow);
+        let overflow = |value: i128| (value - value.clamp(*range.start(), *range.end())).abs();
+        if overflow(value) > overflow(value_before) {
+            return Err(ChangeError::CounterOverflow);
         }
         Ok(Counter { sessions: vec![(session, tally)] })
     }
 
-    /// Whether one more may come. Clients cannot take the room of chains: whoever finds no room for a
-    /// session can still count without one.
-    fn has_room(&self, new: &Session) -> bool {
-        let is_chain = |session: &Session| matches!(session, Session::Chain(_));
+    /// Returns true if another session or chain fits. They have separate limits, so increments
+    /// without a session still work when the session limit is reached.
+    fn has_capacity(&self, new: &CounterSource) -> bool {
+        let is_chain = |session: &CounterSource| matches!(session, CounterSource::Chain(_));
         self.sessions.len() < SESSIONS_MAX || {
-            let same = |(session, _): &&(Session, Tally)| is_chain(session) == is_chain(new);
+            let same = |(session, _): &&(CounterSource, CounterSessionTotals)| {
+                is_chain(session) == is_chain(new)
+            };
             self.sessions.iter().filter(same).count() < SESSIONS_MAX
         }
     }
 
-    /// Whether a client's session would be new, and one of the last for which there is room.
-    pub fn is_scarce(&self, session: u128) -> bool {
+    /// Returns true if this client session is new and the counter already has `SESSIONS_FREE`
+    /// client sessions.
+    pub fn needs_reserved_slot(&self, session: u128) -> bool {
         self.sessions.len() >= SESSIONS_FREE && {
-            let is_client =
-                |(session, _): &&(Session, Tally)| matches!(session, Session::Client(_));
-            find(&self.sessions, &Session::Client(session)).is_none()
+            let is_client = |(session, _): &&(CounterSource, CounterSessionTotals)| {
+                matches!(session, CounterSource::Client(_))
+            };
+            find(&self.sessions, &CounterSource::Client(session)).is_none()
                 && self.sessions.iter().filter(is_client).count() >= SESSIONS_FREE
         }
     }
 
-    /// The chain of the event's actor that the event may continue, and the total at its last link.
-    fn chain(&self, context: &Context, event: &Event) -> Option<(Dot, i64)> {
+    /// Returns the chain that the event may extend, and its latest total.
+    fn chain(&self, context: &CausalContext, event: &DotEvent) -> Option<(Dot, i64)> {
         let own = self.sessions.iter().filter_map(|(session, tally)| match session {
-            Session::Chain(first) if first.actor == event.actor => Some((first, tally.now)),
-            Session::Chain(_) | Session::Client(_) => None,
+            CounterSource::Chain(first) if first.actor == event.actor => Some((first, tally.now)),
+            CounterSource::Chain(_) | CounterSource::Client(_) => None,
         });
         let (first, last) = own.max_by_key(|(_, now)| now.sequence)?;
-        // Everything of this actor from the last link up to where the event's own claim begins.
-        let heard_all = last.sequence == event.after
+        // The context must contain all events of this actor between the last link and the event's
+        // interval.
+        let is_contiguous = last.sequence == event.after
             || (last.sequence < event.after && {
-                let mut wanted = Context::new();
+                let mut wanted = CausalContext::new();
                 wanted.add_interval(event.actor, last.sequence, event.after);
                 context.covers(&wanted)
             });
-        heard_all.then(|| (first.clone(), last.total))
+        is_contiguous.then(|| (first.clone(), last.total))
     }
 
-    /// What a reset by someone who sees this counter adds: all totals, each as counted and as
-    /// reset. With the totals, because whoever hears of the reset first must not come out negative.
+    /// Returns the delta that resets the observed totals. It includes the totals themselves, so
+    /// that a replica that receives the reset first does not become negative.
     pub fn reset(&self) -> Counter {
-        let seen = |(session, tally): &(Session, Tally)| {
-            (session.clone(), Tally { now: tally.now, reset: Some(tally.now) })
+        let seen = |(session, tally): &(CounterSource, CounterSessionTotals)| {
+            (session.clone(), CounterSessionTotals { now: tally.now, reset: Some(tally.now) })
         };
         Counter { sessions: self.sessions.iter().map(seen).collect() }
     }
@@ -193,10 +202,10 @@ impl Counter {
                 Err(_) => new.push((session, theirs)),
             }
         }
-        weave(&mut self.sessions, new);
+        merge_sorted(&mut self.sessions, new);
     }
 
-    /// Whether a join with `other` would change nothing.
+    /// Returns true if a join with `other` would change nothing.
     pub fn absorbs(&self, other: &Counter) -> bool {
         other.sessions.iter().all(|(session, theirs)| {
             find(&self.sessions, session)
@@ -216,11 +225,11 @@ impl Counter {
         write_varint(out, self.sessions.len() as u64);
         for (session, tally) in &self.sessions {
             match session {
-                Session::Chain(first) => {
+                CounterSource::Chain(first) => {
                     out.push(0);
                     encode_dot(first, out);
                 }
-                Session::Client(session) => {
+                CounterSource::Client(session) => {
                     out.push(1);
                     out.extend_from_slice(&session.to_be_bytes());
                 }
@@ -237,45 +246,46 @@ impl Counter {
         }
     }
 
-    /// Reads the canonical bytes and refuses all others.
-    pub fn decode(reader: &mut Reader) -> Result<Counter, DecodeError> {
+    /// Decodes the canonical encoding and rejects any other.
+    pub fn decode(reader: &mut ByteReader) -> Result<Counter, DecodeError> {
         let count = reader.count(SESSION_BYTES_MIN)?;
-        let mut sessions: Vec<(Session, Tally)> = Vec::with_capacity(count.min(RESERVED_MAX));
+        let mut sessions: Vec<(CounterSource, CounterSessionTotals)> =
+            Vec::with_capacity(count.min(RESERVED_MAX));
         for _ in 0..count {
             let session = match reader.byte()? {
-                0 => Session::Chain(decode_dot(reader)?),
-                1 => Session::Client(reader.u128()?),
+                0 => CounterSource::Chain(decode_dot(reader)?),
+                1 => CounterSource::Client(reader.u128()?),
                 other => return Err(DecodeError::Tag(other)),
             };
             if sessions.last().is_some_and(|(last, _)| *last >= session) {
                 return Err(DecodeError::Order);
             }
-            let now = Total::decode(reader)?;
+            let now = SequencedTotal::decode(reader)?;
             let reset = match reader.byte()? {
                 0 => None,
                 1 => Some(now),
-                2 => match Total::decode(reader)? {
+                2 => match SequencedTotal::decode(reader)? {
                     reset if reset < now => Some(reset),
                     _ => return Err(DecodeError::Reset),
                 },
                 other => return Err(DecodeError::Tag(other)),
             };
-            sessions.push((session, Tally { now, reset }));
+            sessions.push((session, CounterSessionTotals { now, reset }));
         }
         Ok(Counter { sessions })
     }
 }
 
-impl Total {
+impl SequencedTotal {
     fn encode(&self, out: &mut Vec<u8>) {
         write_varint(out, self.sequence);
         write_signed(out, self.total);
     }
 
-    fn decode(reader: &mut Reader) -> Result<Total, DecodeError> {
-        Ok(Total { sequence: reader.varint()?, total: reader.signed()? })
+    fn decode(reader: &mut ByteReader) -> Result<SequencedTotal, DecodeError> {
+        Ok(SequencedTotal { sequence: reader.varint()?, total: reader.signed()? })
     }
 }
 
-/// A tag, the first dot, sequence number, total, a byte for the reset.
+/// The minimum size of a tag, first dot, sequence number, total and reset marker.
 const SESSION_BYTES_MIN: usize = 1 + DOT_BYTES_MIN + 3;

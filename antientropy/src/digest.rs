@@ -1,4 +1,4 @@
-//! The fingerprint by which replicas find out that they differ.
+//! State digests, which replicas compare to detect differences.
 
 use std::fmt;
 
@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 pub struct Digest(pub [u8; 16]);
 
 impl Digest {
-    /// Of any bytes.
-    pub fn of(bytes: &[u8]) -> Digest {
+    /// Hashes arbitrary bytes.
+    pub fn from_bytes(bytes: &[u8]) -> Digest {
         let hash = blake3::hash(bytes);
         Digest(*hash.as_bytes().first_chunk().expect("32 bytes"))
     }
 }
 
-/// As 32 hexadecimal digits.
+/// Formats as 32 hexadecimal digits.
 impl fmt::Debug for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))

@@ -1,30 +1,29 @@
-//! One change of a key: who made it, under which number, and what is claimed along with it.
+//! Actors, dots and events, which identify writes.
 //!
-//! An [`Actor`] is one incarnation of a node. It numbers its changes with counters that are never
-//! used twice; an actor and a counter together are a [`Dot`], the name of one change for ever. An
-//! [`Event`] is a dot together with the interval that its coordinator vouches for: "between my last
-//! change of this key and this one I made no other".
+//! An [`Actor`] is one incarnation of a node and numbers its writes with counters that are never
+//! reused. An actor and a counter form a [`Dot`], the unique ID of a write. A [`DotEvent`] is a dot
+//! plus an interval in which the coordinator guarantees that it made no other write to this key.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Context;
+use crate::CausalContext;
 
-/// One incarnation of a node: the one who numbers changes.
+/// One incarnation of a node, which issues dots.
 ///
-/// A node that can no longer vouch for the counters it gave out (a lost or restored disk) goes on
-/// as a new incarnation. Shown as `n1.2`: node 1, incarnation 2.
+/// A node that no longer knows which counters it issued, because its disk was lost or restored,
+/// continues as a new incarnation. Displayed as `n1.2` for node 1, incarnation 2.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Actor {
-    /// The node's number, given once by the cluster and never reused.
+    /// The node ID, which the cluster never reuses.
     pub node: u32,
-    /// Which life of that node, counted from 0.
+    /// The incarnation number, starting at 0.
     pub incarnation: u32,
 }
 
 impl Actor {
-    /// The given life of the given node.
+    /// Creates the actor for an incarnation of a node.
     pub const fn new(node: u32, incarnation: u32) -> Actor {
         Actor { node, incarnation }
     }
@@ -36,18 +35,18 @@ impl fmt::Display for Actor {
     }
 }
 
-/// As [`Display`](fmt::Display): `crdts` shows a dot by the `Debug` of its actor, and `n1.2.7` is
-/// what people read.
+/// Same as [`Display`](fmt::Display), because `crdts` displays a dot using the `Debug` format of
+/// its actor.
 impl fmt::Debug for Actor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-/// The name of one change: (actor, counter). Shown as `n1.2.7`.
+/// The unique ID of a write: an actor and a counter. Displayed as `n1.2.7`.
 ///
-/// This is the ordered form, because our stores are sorted by dot and `crdts::Dot` has no `Ord`
-/// (dots of two actors do not compare). The two convert into each other:
+/// This is the ordered variant, because stores are sorted by dot and `crdts::Dot` does not
+/// implement `Ord`. The two types convert into each other:
 ///
 /// ```
 /// use atoll_antientropy::{Actor, Dot};
@@ -59,36 +58,35 @@ impl fmt::Debug for Actor {
 /// ```
 pub type Dot = crdts::OrdDot<Actor>;
 
-/// One change as its coordinator announces it: the dot (actor, counter), and the claim that of this
-/// actor's events *on this key* the interval (after, counter] holds no other.
+/// A dot, with the guarantee that its actor has no other event *on this key* in the interval
+/// (after, counter].
 ///
-/// How far `after` may reach back is decided by [`Standing::event`](crate::Standing::event) and
-/// nowhere else.
+/// Only [`ActorState::event`](crate::ActorState::event) decides how far back `after` may reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Event {
-    /// Who made the change.
+pub struct DotEvent {
+    /// The actor that made the write.
     pub actor: Actor,
-    /// Open lower end of what is claimed; less than `counter`.
+    /// The exclusive lower bound of the covered interval, less than `counter`.
     pub after: u64,
-    /// The change's own number, from 1.
+    /// The counter of the write, starting at 1.
     pub counter: u64,
 }
 
-impl Event {
-    /// An event that claims nothing but itself: (counter - 1, counter].
-    pub fn alone(actor: Actor, counter: u64) -> Event {
+impl DotEvent {
+    /// Creates an event that covers only its own dot: (counter - 1, counter].
+    pub fn single(actor: Actor, counter: u64) -> DotEvent {
         assert!(counter > 0, "counters start at 1");
-        Event { actor, after: counter - 1, counter }
+        DotEvent { actor, after: counter - 1, counter }
     }
 
-    /// The name of this change.
+    /// Returns the dot of this event.
     pub fn dot(&self) -> Dot {
         Dot { actor: self.actor, counter: self.counter }
     }
 
-    /// The context that knows this event and nothing else.
-    pub fn context(&self) -> Context {
-        let mut context = Context::new();
+    /// Returns a context that contains only this event's interval.
+    pub fn context(&self) -> CausalContext {
+        let mut context = CausalContext::new();
         context.add(self);
         context
     }

@@ -1,68 +1,67 @@
-//! The note beside a dot: how much a coordinator may claim with a new event.
+//! Dot notes, which determine the interval that a coordinator's next event may cover.
 //!
-//! An event that follows directly on its actor's last one for the key may say so, and the context
-//! stays one interval long. Saying so wrongly erases writes: "(4, 9] is all mine and I know it"
-//! makes event 7 vanish, if there was one. So beside each record that a node coordinates (or hint
-//! record, as a fallback) lies a note, never replicated:
+//! An event may cover all counters since its actor's previous event on the key, which keeps the
+//! context at one interval. An incorrect claim destroys writes: covering (4, 9] removes event 7 if
+//! it exists. A node therefore stores a local, unreplicated note with each record that it
+//! coordinates, including hint records on a fallback:
 //!
 //! ```text
-//!   actor              4 + 4 bytes    who made the last event here
+//!   actor              4 + 4 bytes    the actor of the last local event
 //!   last               8 bytes        its counter
-//!   unclean starts     8 bytes        how many starts after a crash the node had had by then
-//!   role changes       8 bytes        how many changes of its role for the partition, by then
+//!   unclean starts     8 bytes        the node's number of unclean starts at that time
+//!   role changes       8 bytes        its number of role changes for the partition at that time
 //! ```
 //!
-//! The note is trusted only if nothing happened since that could have hidden an event from it: a
-//! crash takes the note back in time, and in another role the node writes other notes elsewhere.
-//! Reading `last` out of the record instead of a note is wrong for the same reason: the record may
-//! have lost an event that others still hold. `tests/oracle` counts what each of these shortcuts
-//! loses.
+//! A note is trusted only if it cannot have missed an event. A crash may roll the note back, and in
+//! another role the node stores its notes elsewhere. Deriving `last` from the record is unsafe for
+//! the same reason: the record may have lost an event that other replicas still hold.
+//! `tests/integration/oracle` counts the writes that each of these shortcuts loses.
 
-use crate::{Actor, Event, codec::DecodeError};
+use crate::{Actor, DotEvent, codec::DecodeError};
 
-/// What a node remembers beside a record about its own last event there.
+/// A node's local record of its last event on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DotNote {
-    /// Who made that event.
+    /// The actor of that event.
     pub actor: Actor,
-    /// Its counter.
+    /// The counter of that event.
     pub last: u64,
-    /// [`Standing::unclean_starts`] at that time.
+    /// [`ActorState::unclean_starts`] at that time.
     pub unclean_starts: u64,
-    /// [`Standing::role_changes`] at that time.
+    /// [`ActorState::role_changes`] at that time.
     pub role_changes: u64,
 }
 
-/// The node's present, as far as it decides whether a note still holds.
+/// The current node state that determines whether a dot note is still valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
-    /// Who the node is now.
+pub struct ActorState {
+    /// The node's current actor.
     pub actor: Actor,
-    /// How many times it has started without having stopped in good order.
+    /// The number of starts that followed an unclean shutdown.
     pub unclean_starts: u64,
-    /// How many times its role for this partition has changed.
+    /// The number of times that the node's role for this partition has changed.
     pub role_changes: u64,
 }
 
-impl Standing {
-    /// The event with the given counter, and the note to store with the record in the same write.
+impl ActorState {
+    /// Returns the event for `counter`, and the note to store atomically with the record.
     ///
-    /// With a note that still holds, the event extends from the last one: (last, counter]. Without,
-    /// it stands alone. Panics if the counter does not lie above a note that holds: then a counter
-    /// was given twice.
-    pub fn event(&self, note: Option<&DotNote>, counter: u64) -> (Event, DotNote) {
-        let Standing { actor, unclean_starts, role_changes } = *self;
+    /// With a valid note, the event covers (last, counter]; otherwise it covers only its own dot.
+    /// Panics if the counter is not above that of a valid note, which means that it was issued
+    /// twice.
+    pub fn event(&self, note: Option<&DotNote>, counter: u64) -> (DotEvent, DotNote) {
+        let ActorState { actor, unclean_starts, role_changes } = *self;
         let event = match note.filter(|note| self.trusts(note)) {
             Some(note) => {
-                assert!(counter > note.last, "counter {counter} was given before");
-                Event { actor, after: note.last, counter }
+                assert!(counter > note.last, "counter {counter} was already issued");
+                DotEvent { actor, after: note.last, counter }
             }
-            None => Event::alone(actor, counter),
+            None => DotEvent::single(actor, counter),
         };
         (event, DotNote { actor, last: counter, unclean_starts, role_changes })
     }
 
-    /// Whether nothing happened since the note was written that could have hidden an event from it.
+    /// Returns true if the note cannot have missed an event.
     fn trusts(&self, note: &DotNote) -> bool {
         note.actor == self.actor
             && note.unclean_starts == self.unclean_starts
@@ -74,7 +73,7 @@ impl DotNote {
     /// The encoded length.
     pub const BYTES: usize = 32;
 
-    /// The fields in the order of the picture above, big-endian.
+    /// Encodes the fields big-endian, in the order shown in the module documentation.
     pub fn encode(&self) -> [u8; DotNote::BYTES] {
         let mut out = [0; DotNote::BYTES];
         out[0..4].copy_from_slice(&self.actor.node.to_be_bytes());

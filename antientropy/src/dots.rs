@@ -1,33 +1,32 @@
-//! Dotted values (siblings): what is alive of a key, under which dot, and in which place.
+//! Dot stores, which hold the live dots of a key and their values.
 //!
-//! *One* rule joins dots, in whatever shape they lie: keep a dot that both sides have, or that one
-//! has and the other's context does not know. A dot that the other knows and no longer has, it has
-//! seen die.
+//! All dot stores use the same join: keep a dot if both sides have it, or if one side has it and it
+//! is not in the other side's context. A dot that is in the context but not in the store has been
+//! removed.
 //!
 //! ```text
-//!   DotSet        { dot, dot }            a flag, an element: there while any dot is alive
-//!   DotFun<V>     { dot -> value, ... }   a register: concurrent values stand side by side
+//!   DotSet        { dot, dot }            a flag or element: present while it has a dot
+//!   DotFun<V>     { dot -> value, ... }   a register: concurrent values are siblings
 //!   DotMap<K, S>  { key -> content, ... } a set (of DotSet), a map (of any content)
 //! ```
 //!
-//! **Places.** One event may put its dot under several keys of a map, and a removal takes away what
-//! lies under one of them. So what is known can differ from place to place: whoever hears of a
-//! removal before it has heard of the addition must know that the addition is gone *there*, and
-//! must not believe that it has heard of the whole event. A [`DotMap`] therefore keeps, for the few
-//! keys where it is needed, what is known under the key *beyond* what is known around it:
+//! **Positions.** One event may put its dot under several keys of a map, whereas a removal affects
+//! only one of them. A replica that receives the removal before the addition must record that the
+//! dot is removed *at that position*, without claiming to have received the entire event. A
+//! [`DotMap`] therefore stores an *extra context* for the few keys that need one, in addition to
+//! the context of its parent:
 //!
 //! ```text
-//!   state        context C                                   whole events
-//!     map        C + beyond the state                        what is known of dots everywhere in it
-//!       key      C + beyond the state + beyond under the key
+//!   state        context C                            complete events
+//!     map        C + the state's extra context        applies to all keys of the map
+//!       key      C + the state's extra context + the key's extra context
 //! ```
 //!
-//! Each place on its own is an ordinary causal CRDT, and their product is one too. Where the events
-//! themselves have arrived, nothing is beyond: replicas that have heard everything keep nothing of
-//! this.
+//! Each position is an ordinary causal CRDT, and so is their product. Extra contexts are dropped
+//! when the events arrive, so converged replicas store none.
 //!
-//! All are sorted lists and not trees: a record mostly has one dot, a list of one is one small
-//! allocation, and a join must look at each own dot anyway.
+//! The stores are sorted lists instead of trees: most records have one dot, a one-element list is
+//! one small allocation, and a join must visit every local dot anyway.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -38,125 +37,132 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
 use crate::{
-    Actor, Context, Dot,
-    codec::{DecodeError, Reader, write_bytes, write_varint},
+    Actor, CausalContext, Dot,
+    codec::{ByteReader, DecodeError, write_bytes, write_varint},
 };
 
-/// Something that a state holds in a place. Canonical: equal contents have equal bytes.
+/// The content of a state at one position. Equal contents have equal encodings.
 ///
-/// The contexts in the arguments say what is known in that place, all in all.
-pub(crate) trait Content: Clone + Debug + Eq {
-    /// Makes this what it is when both sides are known. `joined` is what they know together.
-    fn join(&mut self, own: &Context, other: Self, others: &Context, joined: &Context);
+/// The context arguments are the effective contexts at that position, including extra contexts.
+pub(crate) trait CausalContent: Clone + Debug + Eq {
+    /// Joins `other` into this content. `joined` is the union of both contexts.
+    fn join(
+        &mut self,
+        own: &CausalContext,
+        other: Self,
+        others: &CausalContext,
+        joined: &CausalContext,
+    );
 
-    /// The same where the other side has nothing: what it knows dies.
-    fn forget(&mut self, others: &Context, joined: &Context);
+    /// Joins with an empty side, which removes all dots in `others`.
+    fn remove_observed(&mut self, others: &CausalContext, joined: &CausalContext);
 
-    /// Whether a join with `other` would change nothing, given that our context covers theirs.
-    fn absorbs(&self, own: &Context, other: &Self, others: &Context) -> bool;
+    /// Returns true if a join with `other` would change nothing. Requires that `own` covers
+    /// `others`.
+    fn absorbs(&self, own: &CausalContext, other: &Self, others: &CausalContext) -> bool;
 
-    /// Whether everything that is alive here stays if the other side has nothing.
-    fn outlives(&self, others: &Context) -> bool;
+    /// Returns true if all live dots would survive a join with an empty side that has this context.
+    fn survives(&self, others: &CausalContext) -> bool;
 
-    /// Whether joining this would add nothing to a side that has nothing and knows `context`.
-    fn is_known(&self, context: &Context) -> bool;
+    /// Returns true if this content would add nothing to an empty side that has this context.
+    fn is_known(&self, context: &CausalContext) -> bool;
 
-    /// Whether every dot is known in its place, and nothing is noted twice.
-    fn is_sound(&self, context: &Context) -> bool;
+    /// Returns true if every dot is in the context of its position and no event is recorded twice.
+    fn is_consistent(&self, context: &CausalContext) -> bool;
 
-    /// Whether nothing is here.
+    /// Returns true if there is no content.
     fn is_empty(&self) -> bool;
 
     /// Appends the canonical bytes.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Appends what a digest is made of: all but the payload.
+    /// Appends the digest input, which is everything except payloads.
     fn encode_digest(&self, out: &mut Vec<u8>);
 }
 
 /// The value under a dot, or the key of a map.
 ///
-/// The order decides which of two values survives should one dot ever carry both; with payloads
-/// that are freed it does, and the greater one wins.
-pub(crate) trait Item: Clone + Debug + Ord {
-    /// The fewest bytes that one takes.
+/// If two replicas have different values for one dot, as happens when a payload is freed, the
+/// greater value wins.
+pub(crate) trait DotItem: Clone + Debug + Ord {
+    /// The minimum encoded size.
     const BYTES_MIN: usize;
 
     /// Appends the canonical bytes.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Appends what a digest covers beside the dot.
+    /// Appends the digest input other than the dot.
     fn encode_digest(&self, _: &mut Vec<u8>) {}
 
-    /// Reads the canonical bytes and refuses all others.
-    fn decode(reader: &mut Reader) -> Result<Self, DecodeError>;
+    /// Decodes the canonical encoding and rejects any other.
+    fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError>;
 }
 
-/// Values and keys of users: any bytes. Decoded as slices of the input, not as copies.
-impl Item for Bytes {
+/// Arbitrary user values and keys, decoded as zero-copy slices of the input.
+impl DotItem for Bytes {
     const BYTES_MIN: usize = 1;
 
     fn encode(&self, out: &mut Vec<u8>) {
         write_bytes(out, self);
     }
 
-    fn decode(reader: &mut Reader) -> Result<Bytes, DecodeError> {
+    fn decode(reader: &mut ByteReader) -> Result<Bytes, DecodeError> {
         reader.bytes()
     }
 }
 
-/// Nothing: what a flag has under its dots. That they are there is all it says.
-impl Item for () {
+/// The empty value under the dots of a flag or set element.
+impl DotItem for () {
     const BYTES_MIN: usize = 0;
 
     fn encode(&self, _: &mut Vec<u8>) {}
 
-    fn decode(_: &mut Reader) -> Result<(), DecodeError> {
+    fn decode(_: &mut ByteReader) -> Result<(), DecodeError> {
         Ok(())
     }
 }
 
-/// Dot -> value: a register, where concurrent writes stand side by side as siblings.
+/// A map from dots to values: a multi-value register whose concurrent writes are siblings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DotFun<V> {
-    /// Sorted by dot, each dot once. Mostly there is one, and a large set has as many of these as
-    /// elements: the first lies in place.
+    /// Sorted by dot, without duplicates. One entry is stored inline, because that is the common
+    /// case and a set has one of these lists per element.
     entries: SmallVec<[(Dot, V); 1]>,
 }
 
-/// Dots alone: a flag or an element, which is there while any of them is alive.
+/// A set of dots, representing a flag or element that is present while the set is not empty.
 pub(crate) type DotSet = DotFun<()>;
 
 impl<V> DotFun<V> {
-    /// A single value.
+    /// Creates a store with a single value.
     pub fn one(dot: Dot, value: V) -> DotFun<V> {
         DotFun { entries: smallvec![(dot, value)] }
     }
 
-    /// The values, in order of their dots.
+    /// Returns the values in dot order.
     pub fn iter(&self) -> impl Iterator<Item = (&Dot, &V)> {
         self.entries.iter().map(|(dot, value)| (dot, value))
     }
 
-    /// How many dots are alive.
+    /// Returns the number of live dots.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether this dot is.
+    /// Returns true if this dot is live.
     pub fn holds(&self, dot: &Dot) -> bool {
         find(&self.entries, dot).is_some()
     }
 
-    /// The same dots over other values.
+    /// Returns a store with the same dots and transformed values.
     pub fn map(&self, other: impl Fn(&V) -> V) -> DotFun<V> {
         let entries = self.entries.iter().map(|(dot, value)| (dot.clone(), other(value)));
         DotFun { entries: entries.collect() }
     }
 
-    /// Exactly the dots that are alive.
-    pub fn dots(&self) -> Context {
-        let mut context = Context::new();
+    /// Returns a context of exactly the live dots.
+    pub fn dots(&self) -> CausalContext {
+        let mut context = CausalContext::new();
         for (dot, _) in &self.entries {
             context.add_interval(dot.actor, dot.counter - 1, dot.counter);
         }
@@ -170,13 +176,13 @@ impl<V> Default for DotFun<V> {
     }
 }
 
-impl<V: Item> DotFun<V> {
-    /// The fewest bytes that one with something in it takes.
+impl<V: DotItem> DotFun<V> {
+    /// The minimum encoded size of a non-empty store.
     pub const BYTES_MIN: usize = 1 + DOT_BYTES_MIN + V::BYTES_MIN;
 
-    /// Reads the canonical bytes and refuses all others. Whether it is sound is checked by the
-    /// caller.
-    pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+    /// Decodes the canonical encoding and rejects any other. The caller checks consistency with the
+    /// context.
+    pub fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
         let count = reader.count(DOT_BYTES_MIN + V::BYTES_MIN)?;
         let mut entries: SmallVec<[(Dot, V); 1]> = SmallVec::with_capacity(count.min(RESERVED_MAX));
         for _ in 0..count {
@@ -190,8 +196,14 @@ impl<V: Item> DotFun<V> {
     }
 }
 
-impl<V: Item> Content for DotFun<V> {
-    fn join(&mut self, own: &Context, other: Self, others: &Context, _: &Context) {
+impl<V: DotItem> CausalContent for DotFun<V> {
+    fn join(
+        &mut self,
+        own: &CausalContext,
+        other: Self,
+        others: &CausalContext,
+        _: &CausalContext,
+    ) {
         let mut theirs = other.entries.into_iter().peekable();
         let mut new = Vec::new();
         self.entries.retain_mut(|(dot, value)| {
@@ -204,36 +216,36 @@ impl<V: Item> Content for DotFun<V> {
                     true
                 }
                 Some(_) => true,
-                None => !others.contains(dot), // else the other side has seen it die
+                None => !others.contains(dot), // otherwise the other side has removed it
             }
         });
         new.extend(theirs);
         new.retain(|(dot, _)| !own.contains(dot));
-        weave(&mut self.entries, new);
+        merge_sorted(&mut self.entries, new);
     }
 
-    fn forget(&mut self, others: &Context, _: &Context) {
-        if !self.outlives(others) {
+    fn remove_observed(&mut self, others: &CausalContext, _: &CausalContext) {
+        if !self.survives(others) {
             self.entries.retain(|(dot, _)| !others.contains(dot));
         }
     }
 
-    fn absorbs(&self, _: &Context, other: &Self, others: &Context) -> bool {
+    fn absorbs(&self, _: &CausalContext, other: &Self, others: &CausalContext) -> bool {
         self.entries.iter().all(|(dot, value)| match find(&other.entries, dot) {
             Some(theirs) => theirs <= value,
             None => !others.contains(dot),
         })
     }
 
-    fn outlives(&self, others: &Context) -> bool {
+    fn survives(&self, others: &CausalContext) -> bool {
         self.entries.iter().all(|(dot, _)| !others.contains(dot))
     }
 
-    fn is_known(&self, context: &Context) -> bool {
+    fn is_known(&self, context: &CausalContext) -> bool {
         self.entries.iter().all(|(dot, _)| context.contains(dot))
     }
 
-    fn is_sound(&self, context: &Context) -> bool {
+    fn is_consistent(&self, context: &CausalContext) -> bool {
         self.is_known(context)
     }
 
@@ -258,52 +270,53 @@ impl<V: Item> Content for DotFun<V> {
     }
 }
 
-/// Key -> content: a set of elements or a map of fields. A key without content is not there.
+/// A map from keys to contents: the elements of a set or the fields of a map. Empty contents are
+/// not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DotMap<K, S> {
-    /// Sorted by key, each key once, no content empty.
+    /// Sorted by key, without duplicates or empty contents.
     entries: Vec<(K, S)>,
-    /// What is known under a key beyond what is known around it; nearly always empty. Sorted by
-    /// key, each key once, no context empty. A key may have this without content: a removal of
-    /// which more was heard than of what it removed.
-    beyond: Vec<(K, Context)>,
+    /// The events known at a key but not in the parent context; almost always empty. Sorted by key,
+    /// without duplicates or empty contexts. A key may have an extra context but no content if a
+    /// removal arrived before the addition.
+    extra_contexts: Vec<(K, CausalContext)>,
 }
 
-impl<K: Item, S: Content> DotMap<K, S> {
-    /// Of entries in strictly ascending order; those without content, or with nothing beyond, are
-    /// left out.
-    pub fn of_sorted(
+impl<K: DotItem, S: CausalContent> DotMap<K, S> {
+    /// Builds a map from strictly ascending entries, omitting empty contents and contexts.
+    pub fn from_sorted(
         entries: impl IntoIterator<Item = (K, S)>,
-        beyond: impl IntoIterator<Item = (K, Context)>,
+        extra_contexts: impl IntoIterator<Item = (K, CausalContext)>,
     ) -> DotMap<K, S> {
         let entries: Vec<_> = entries.into_iter().filter(|(_, own)| !own.is_empty()).collect();
-        let beyond: Vec<_> = beyond.into_iter().filter(|(_, own)| !own.is_empty()).collect();
+        let extra_contexts: Vec<_> =
+            extra_contexts.into_iter().filter(|(_, own)| !own.is_empty()).collect();
         debug_assert!(entries.is_sorted_by(|(a, _), (b, _)| a < b), "sorted, each key once");
-        debug_assert!(beyond.is_sorted_by(|(a, _), (b, _)| a < b), "sorted, each key once");
-        DotMap { entries, beyond }
+        debug_assert!(extra_contexts.is_sorted_by(|(a, _), (b, _)| a < b), "sorted, each key once");
+        DotMap { entries, extra_contexts }
     }
 
-    /// What lies under a key.
+    /// Returns the content of a key.
     pub fn get(&self, key: &K) -> Option<&S> {
         find(&self.entries, key)
     }
 
-    /// What is known under a key, where `around` is known around it.
-    pub fn known<'a>(&self, key: &K, around: &'a Context) -> Cow<'a, Context> {
-        known(&self.beyond, key, around)
+    /// Returns the effective context of a key, given the parent context.
+    pub fn context_at<'a>(&self, key: &K, parent: &'a CausalContext) -> Cow<'a, CausalContext> {
+        effective_context(&self.extra_contexts, key, parent)
     }
 
-    /// The keys and what lies under them, in order of the keys.
+    /// Returns the keys and their contents in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &S)> {
         self.entries.iter().map(|(key, own)| (key, own))
     }
 
-    /// What is known under keys beyond what is known around them.
-    pub fn notes(&self) -> impl Iterator<Item = (&K, &Context)> {
-        self.beyond.iter().map(|(key, more)| (key, more))
+    /// Returns the extra context of each key that has one.
+    pub fn iter_extra_contexts(&self) -> impl Iterator<Item = (&K, &CausalContext)> {
+        self.extra_contexts.iter().map(|(key, extra)| (key, extra))
     }
 
-    /// Changes what lies under each key. A key that is left without content goes.
+    /// Modifies the content of each key and drops keys that become empty.
     pub fn update(&mut self, mut change: impl FnMut(&K, &mut S)) {
         self.entries.retain_mut(|(key, own)| {
             change(key, own);
@@ -311,35 +324,37 @@ impl<K: Item, S: Content> DotMap<K, S> {
         });
     }
 
-    /// How many keys have content.
+    /// Returns the number of keys with content.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Reads the canonical bytes and refuses all others; `content` reads what lies under a key, in
-    /// no fewer than `content_bytes_min` bytes. Whether it is sound is checked by the caller.
+    /// Decodes the canonical encoding and rejects any other. `content` decodes the content of a
+    /// key, which takes at least `content_bytes_min` bytes. The caller checks consistency with the
+    /// context.
     pub fn decode(
-        reader: &mut Reader,
+        reader: &mut ByteReader,
         content_bytes_min: usize,
-        mut content: impl FnMut(&mut Reader, &K) -> Result<S, DecodeError>,
+        mut content: impl FnMut(&mut ByteReader, &K) -> Result<S, DecodeError>,
     ) -> Result<Self, DecodeError> {
-        let entries = sorted(reader, K::BYTES_MIN + content_bytes_min, |reader, key| {
+        let entries = decode_sorted(reader, K::BYTES_MIN + content_bytes_min, |reader, key| {
             let own = content(reader, key)?;
             if own.is_empty() { Err(DecodeError::Empty) } else { Ok(own) }
         })?;
-        let beyond = sorted(reader, K::BYTES_MIN + CONTEXT_BYTES_MIN, |reader, _| {
-            let own = Context::decode_from(reader)?;
-            if own.is_empty() { Err(DecodeError::Empty) } else { Ok(own) }
-        })?;
-        Ok(DotMap { entries, beyond })
+        let extra_contexts =
+            decode_sorted(reader, K::BYTES_MIN + CONTEXT_BYTES_MIN, |reader, _| {
+                let own = CausalContext::decode_from(reader)?;
+                if own.is_empty() { Err(DecodeError::Empty) } else { Ok(own) }
+            })?;
+        Ok(DotMap { entries, extra_contexts })
     }
 }
 
 /// Reads a list that is sorted by keys.
-fn sorted<K: Item, T>(
-    reader: &mut Reader,
+fn decode_sorted<K: DotItem, T>(
+    reader: &mut ByteReader,
     bytes_min: usize,
-    mut value: impl FnMut(&mut Reader, &K) -> Result<T, DecodeError>,
+    mut value: impl FnMut(&mut ByteReader, &K) -> Result<T, DecodeError>,
 ) -> Result<Vec<(K, T)>, DecodeError> {
     let count = reader.count(bytes_min)?;
     let mut entries: Vec<(K, T)> = Vec::with_capacity(count.min(RESERVED_MAX));
@@ -354,18 +369,22 @@ fn sorted<K: Item, T>(
     Ok(entries)
 }
 
-/// What is known under a key.
-fn known<'a, K: Ord>(beyond: &[(K, Context)], key: &K, around: &'a Context) -> Cow<'a, Context> {
-    if beyond.is_empty() {
-        return Cow::Borrowed(around); // nearly always, and asked for each element
+/// Returns the union of the parent context and the key's extra context.
+fn effective_context<'a, K: Ord>(
+    extra_contexts: &[(K, CausalContext)],
+    key: &K,
+    parent: &'a CausalContext,
+) -> Cow<'a, CausalContext> {
+    if extra_contexts.is_empty() {
+        return Cow::Borrowed(parent); // fast path, called for every element
     }
-    match find(beyond, key) {
-        Some(more) => Cow::Owned(both(around, more)),
-        None => Cow::Borrowed(around),
+    match find(extra_contexts, key) {
+        Some(extra) => Cow::Owned(union_of(parent, extra)),
+        None => Cow::Borrowed(parent),
     }
 }
 
-fn both(a: &Context, b: &Context) -> Context {
+fn union_of(a: &CausalContext, b: &CausalContext) -> CausalContext {
     let mut both = a.clone();
     both.join(b);
     both
@@ -373,35 +392,43 @@ fn both(a: &Context, b: &Context) -> Context {
 
 impl<K, S> Default for DotMap<K, S> {
     fn default() -> DotMap<K, S> {
-        DotMap { entries: Vec::new(), beyond: Vec::new() }
+        DotMap { entries: Vec::new(), extra_contexts: Vec::new() }
     }
 }
 
-impl<K: Item, S: Content> Content for DotMap<K, S> {
-    fn join(&mut self, own: &Context, other: Self, others: &Context, joined: &Context) {
-        let (our_beyond, their_beyond) = (std::mem::take(&mut self.beyond), other.beyond);
-        // What we, they, and all together know under a key.
+impl<K: DotItem, S: CausalContent> CausalContent for DotMap<K, S> {
+    fn join(
+        &mut self,
+        own: &CausalContext,
+        other: Self,
+        others: &CausalContext,
+        joined: &CausalContext,
+    ) {
+        let (our_extra, their_extra) =
+            (std::mem::take(&mut self.extra_contexts), other.extra_contexts);
+        // Returns the local, remote and joined contexts of a key.
         let knowledge = |key: &K| {
-            let ours = known(&our_beyond, key, own);
-            let theirs = known(&their_beyond, key, others);
+            let ours = effective_context(&our_extra, key, own);
+            let theirs = effective_context(&their_extra, key, others);
             let all = match (&ours, &theirs) {
                 (Cow::Borrowed(_), Cow::Borrowed(_)) => Cow::Borrowed(joined),
-                _ => Cow::Owned(both(&ours, &theirs)),
+                _ => Cow::Owned(union_of(&ours, &theirs)),
             };
             (ours, theirs, all)
         };
-        let forget = |only_ours: &mut [(K, S)]| {
+        let prune = |only_ours: &mut [(K, S)]| {
             for (key, content) in only_ours {
                 let (_, others, joined) = knowledge(key);
-                content.forget(&others, &joined);
+                content.remove_observed(&others, &joined);
             }
         };
-        // Theirs mostly is one change of one key: its place is searched, and the other keys are not compared.
+        // `other` is usually a delta with one key, so use binary search instead of comparing every
+        // key.
         let (mut at, mut new) = (0, Vec::new());
         for (key, other) in other.entries {
             let found = self.entries[at..].binary_search_by(|(own, _)| own.cmp(&key));
-            let upto = at + found.unwrap_or_else(|place| place);
-            forget(&mut self.entries[at..upto]);
+            let upto = at + found.unwrap_or_else(|index| index);
+            prune(&mut self.entries[at..upto]);
             at = upto;
             if found.is_ok() {
                 let (own, others, joined) = knowledge(&key);
@@ -411,71 +438,70 @@ impl<K: Item, S: Content> Content for DotMap<K, S> {
                 new.push((key, other));
             }
         }
-        forget(&mut self.entries[at..]);
+        prune(&mut self.entries[at..]);
         self.entries.retain(|(_, content)| !content.is_empty());
         new.retain_mut(|(key, content)| {
             let (own, _, joined) = knowledge(key);
-            content.forget(&own, &joined);
+            content.remove_observed(&own, &joined);
             !content.is_empty()
         });
-        weave(&mut self.entries, new);
+        merge_sorted(&mut self.entries, new);
 
         let mut new = Vec::new();
-        self.beyond = our_beyond;
-        for (key, more) in their_beyond {
-            match self.beyond.binary_search_by(|(own, _)| own.cmp(&key)) {
-                Ok(index) => self.beyond[index].1.join(&more),
-                Err(_) => new.push((key, more)),
+        self.extra_contexts = our_extra;
+        for (key, extra) in their_extra {
+            match self.extra_contexts.binary_search_by(|(own, _)| own.cmp(&key)) {
+                Ok(index) => self.extra_contexts[index].1.join(&extra),
+                Err(_) => new.push((key, extra)),
             }
         }
-        weave(&mut self.beyond, new);
-        self.keep_beyond(joined);
+        merge_sorted(&mut self.extra_contexts, new);
+        self.prune_extra_contexts(joined);
     }
 
-    fn forget(&mut self, others: &Context, joined: &Context) {
+    fn remove_observed(&mut self, others: &CausalContext, joined: &CausalContext) {
         self.entries.retain_mut(|(key, content)| {
-            content.forget(others, &known(&self.beyond, key, joined));
+            content.remove_observed(others, &effective_context(&self.extra_contexts, key, joined));
             !content.is_empty()
         });
-        self.keep_beyond(joined);
+        self.prune_extra_contexts(joined);
     }
 
-    fn absorbs(&self, own: &Context, other: &Self, others: &Context) -> bool {
-        let under = |key: &K| known(&self.beyond, key, own);
-        let is_there = |key: &K| find(&self.entries, key).is_some();
-        other.beyond.iter().all(|(key, more)| under(key).covers(more))
+    fn absorbs(&self, own: &CausalContext, other: &Self, others: &CausalContext) -> bool {
+        let under = |key: &K| effective_context(&self.extra_contexts, key, own);
+        let has_key = |key: &K| find(&self.entries, key).is_some();
+        other.extra_contexts.iter().all(|(key, extra)| under(key).covers(extra))
             && self.entries.iter().all(|(key, content)| {
-                let others = known(&other.beyond, key, others);
+                let others = effective_context(&other.extra_contexts, key, others);
                 match find(&other.entries, key) {
                     Some(theirs) => content.absorbs(&under(key), theirs, &others),
-                    None => content.outlives(&others),
+                    None => content.survives(&others),
                 }
             })
             && other
                 .entries
                 .iter()
-                .all(|(key, theirs)| is_there(key) || theirs.is_known(&under(key)))
+                .all(|(key, theirs)| has_key(key) || theirs.is_known(&under(key)))
     }
 
-    fn outlives(&self, others: &Context) -> bool {
-        self.entries.iter().all(|(_, content)| content.outlives(others))
+    fn survives(&self, others: &CausalContext) -> bool {
+        self.entries.iter().all(|(_, content)| content.survives(others))
     }
 
-    fn is_known(&self, context: &Context) -> bool {
-        self.beyond.iter().all(|(_, more)| context.covers(more))
+    fn is_known(&self, context: &CausalContext) -> bool {
+        self.extra_contexts.iter().all(|(_, extra)| context.covers(extra))
             && self.entries.iter().all(|(_, content)| content.is_known(context))
     }
 
-    fn is_sound(&self, context: &Context) -> bool {
-        self.beyond.iter().all(|(_, more)| more.without(context) == *more)
-            && self
-                .entries
-                .iter()
-                .all(|(key, content)| content.is_sound(&known(&self.beyond, key, context)))
+    fn is_consistent(&self, context: &CausalContext) -> bool {
+        self.extra_contexts.iter().all(|(_, extra)| extra.without(context) == *extra)
+            && self.entries.iter().all(|(key, content)| {
+                content.is_consistent(&effective_context(&self.extra_contexts, key, context))
+            })
     }
 
     fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.beyond.is_empty()
+        self.entries.is_empty() && self.extra_contexts.is_empty()
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -484,57 +510,57 @@ impl<K: Item, S: Content> Content for DotMap<K, S> {
             key.encode(out);
             content.encode(out);
         }
-        self.encode_beyond(out);
+        self.encode_extra_contexts(out);
     }
 
-    /// With the keys: they say where a dot lies, and one event may have put its dot under several.
+    /// Includes the keys, because one event may have put its dot under several of them.
     fn encode_digest(&self, out: &mut Vec<u8>) {
         write_varint(out, self.entries.len() as u64);
         for (key, content) in &self.entries {
             key.encode(out);
             content.encode_digest(out);
         }
-        self.encode_beyond(out);
+        self.encode_extra_contexts(out);
     }
 }
 
-impl<K: Item, S> DotMap<K, S> {
-    /// Keeps of what is known under keys only that which is not known around them.
-    fn keep_beyond(&mut self, around: &Context) {
-        self.beyond.retain_mut(|(_, more)| {
-            *more = more.without(around);
-            !more.is_empty()
+impl<K: DotItem, S> DotMap<K, S> {
+    /// Removes from the extra contexts all events that the parent context contains.
+    fn prune_extra_contexts(&mut self, parent: &CausalContext) {
+        self.extra_contexts.retain_mut(|(_, extra)| {
+            *extra = extra.without(parent);
+            !extra.is_empty()
         });
     }
 
-    fn encode_beyond(&self, out: &mut Vec<u8>) {
-        write_varint(out, self.beyond.len() as u64);
-        for (key, more) in &self.beyond {
+    fn encode_extra_contexts(&self, out: &mut Vec<u8>) {
+        write_varint(out, self.extra_contexts.len() as u64);
+        for (key, extra) in &self.extra_contexts {
             key.encode(out);
-            more.encode_into(out);
+            extra.encode_into(out);
         }
     }
 }
 
-/// Puts entries with new keys between the old ones. Both are sorted, and the standard sort merges
-/// two sorted runs in linear time.
-pub(crate) fn weave<K: Ord, T>(
+/// Merges sorted entries with new keys into a sorted list. The standard sort merges two sorted runs
+/// in linear time.
+pub(crate) fn merge_sorted<K: Ord, T>(
     entries: &mut (impl Extend<(K, T)> + DerefMut<Target = [(K, T)]>),
     new: Vec<(K, T)>,
 ) {
     if new.is_empty() {
         return;
     }
-    let is_behind = entries.last().is_none_or(|(last, _)| *last < new[0].0);
+    let is_append = entries.last().is_none_or(|(last, _)| *last < new[0].0);
     entries.extend(new);
-    if !is_behind {
+    if !is_append {
         entries.sort_by(|(a, _), (b, _)| a.cmp(b));
     }
 }
 
-/// What lies under a key of a sorted list.
+/// Looks up a key in a sorted list.
 pub(crate) fn find<'a, K: Ord, T>(entries: &'a [(K, T)], key: &K) -> Option<&'a T> {
-    // A record mostly has one dot, and a delta one element.
+    // Most records have one dot, and most deltas one element.
     match entries {
         [] => None,
         [(only, value)] => (only.cmp(key) == Ordering::Equal).then_some(value),
@@ -548,17 +574,17 @@ pub(crate) fn encode_dot(dot: &Dot, out: &mut Vec<u8>) {
     write_varint(out, dot.counter);
 }
 
-pub(crate) fn decode_dot(reader: &mut Reader) -> Result<Dot, DecodeError> {
+pub(crate) fn decode_dot(reader: &mut ByteReader) -> Result<Dot, DecodeError> {
     let actor = Actor::new(reader.varint_u32()?, reader.varint_u32()?);
     Ok(Dot { actor, counter: reader.varint()? })
 }
 
-/// Node, incarnation, counter, a byte each.
+/// One byte each for the node, incarnation and counter.
 pub(crate) const DOT_BYTES_MIN: usize = 3;
 
-/// An actor with one interval.
+/// The encoded size of a context with one interval.
 const CONTEXT_BYTES_MIN: usize = 6;
 
-/// For how many items memory is taken at once, whatever a list announces; more comes with the items
-/// themselves. So nested lists cannot each reserve what only one of them can fill.
+/// The maximum number of items to preallocate, regardless of a list's declared length. This
+/// prevents nested lists from each reserving memory for the same remaining input.
 pub(crate) const RESERVED_MAX: usize = 16;

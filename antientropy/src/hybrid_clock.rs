@@ -1,9 +1,9 @@
-//! The hybrid clock that orders last-write-wins values: wall time where clocks agree, a count
-//! where they do not (Kulkarni and others, "Logical physical clocks", 2014).
+//! The hybrid logical clock that orders last-write-wins values (Kulkarni et al., "Logical physical
+//! clocks", 2014).
 
 use serde::{Deserialize, Serialize};
 
-/// Wall milliseconds and a logical count in one number; greater is later.
+/// A timestamp that packs wall clock milliseconds and a logical counter. Greater is later.
 ///
 /// ```text
 ///   63              16 15        0
@@ -14,31 +14,31 @@ use serde::{Deserialize, Serialize};
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct Hybrid(
-    /// The bits of the picture above.
+pub struct HybridTimestamp(
+    /// The packed bits.
     pub u64,
 );
 
-impl Hybrid {
-    /// A moment. Milliseconds beyond 48 bits count as the last moment there is.
-    pub fn of(ms: u64, logical: u16) -> Hybrid {
+impl HybridTimestamp {
+    /// Creates a timestamp. Milliseconds are clamped to 48 bits.
+    pub fn new(ms: u64, logical: u16) -> HybridTimestamp {
         const MS_MAX: u64 = (1 << 48) - 1;
-        Hybrid(ms.min(MS_MAX) << 16 | u64::from(logical))
+        HybridTimestamp(ms.min(MS_MAX) << 16 | u64::from(logical))
     }
 
-    /// Its wall time in milliseconds since 1970.
+    /// Returns the wall clock time in milliseconds since the Unix epoch.
     pub fn ms(self) -> u64 {
         self.0 >> 16
     }
 
-    /// Its count within the millisecond.
+    /// Returns the logical counter within the millisecond.
     pub fn logical(self) -> u16 {
         self.0 as u16
     }
 
-    /// The moment of a change made at `now_ms` by someone who knows of the moment `seen`: now, and
-    /// in any case later than `seen`. A full count runs over into the next millisecond.
-    pub fn next_after(self, now_ms: u64) -> Hybrid {
-        Hybrid::of(now_ms, 0).max(Hybrid(self.0.saturating_add(1)))
+    /// Returns the timestamp for a write at `now_ms` that must be later than `self`. The logical
+    /// counter overflows into the next millisecond.
+    pub fn next_after(self, now_ms: u64) -> HybridTimestamp {
+        HybridTimestamp::new(now_ms, 0).max(HybridTimestamp(self.0.saturating_add(1)))
     }
 }

@@ -1,31 +1,31 @@
-//! What a value is: seven kinds that merge and one that never has to, each with a number for bytes and a word for people.
+//! The kinds of values: seven CRDTs and the consensus-based strong kind.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// What a value is. Fixed when its bucket, or its field of a map, is created.
+/// The data type of a value, fixed when its bucket or map field is created.
 ///
-/// The numbers are in bytes on disk and on the wire and never change their meaning.
+/// The discriminants are used on disk and on the wire and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// Any bytes; values written without having seen each other stand side by side as siblings.
+    /// A multi-value register of bytes. Concurrent writes are kept as siblings.
     Register = 1,
-    /// Any bytes; the latest by a hybrid clock wins, and what it beats is lost.
+    /// A last-write-wins register of bytes, ordered by a hybrid clock. Losing writes are discarded.
     Lww = 2,
     /// A sum of increments and decrements.
     Counter = 3,
-    /// Elements; an addition wins over a removal that had not seen it.
+    /// An add-wins set.
     Set = 4,
-    /// On or off; enabling wins over a disabling that had not seen it.
+    /// An enable-wins boolean.
     Flag = 5,
-    /// The greatest number that was ever put.
+    /// The greatest number ever written.
     Max = 6,
-    /// Fields of all these kinds, each on its own.
+    /// A map of independent fields of the kinds above.
     Map = 7,
-    /// Any bytes, or a number; one value at a time, on which the owners agree before anybody is told.
+    /// A single value of bytes or a number, which the owners agree on before it becomes visible.
     Strong = 8,
 }
 
@@ -42,23 +42,22 @@ impl Kind {
         Kind::Strong,
     ];
 
-    /// Those whose replicas may change apart from each other and are merged later. Fields of maps are
-    /// of these.
+    /// The kinds whose replicas may diverge and be merged later. Only these can be map fields.
     pub const MERGED: [Kind; 7] =
         [Kind::Register, Kind::Lww, Kind::Counter, Kind::Set, Kind::Flag, Kind::Max, Kind::Map];
 
-    /// The number that stands for it in bytes.
+    /// Returns the number used in encodings.
     pub fn number(self) -> u8 {
         self as u8
     }
 
-    /// The kind with that number.
-    pub fn of_number(number: u8) -> Option<Kind> {
+    /// Returns the kind with this number.
+    pub fn from_number(number: u8) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| kind.number() == number)
     }
 
-    /// The word that stands for it in commands and messages.
-    pub fn word(self) -> &'static str {
+    /// Returns the name used in commands and messages.
+    pub fn as_str(self) -> &'static str {
         match self {
             Kind::Register => "register",
             Kind::Lww => "lww",
@@ -74,25 +73,23 @@ impl Kind {
 
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
-/// A word that names no kind.
+/// An error from parsing the name of a kind.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0:?} is no kind of value; there are register, lww, counter, set, flag, max, map and strong"
-)]
+#[error("unknown kind {0:?}: expected register, lww, counter, set, flag, max, map or strong")]
 pub struct UnknownKind(
-    /// The word.
+    /// The rejected input.
     pub String,
 );
 
 impl FromStr for Kind {
     type Err = UnknownKind;
 
-    fn from_str(word: &str) -> Result<Kind, UnknownKind> {
-        let kind = Kind::ALL.into_iter().find(|kind| kind.word() == word);
-        kind.ok_or_else(|| UnknownKind(word.to_owned()))
+    fn from_str(name: &str) -> Result<Kind, UnknownKind> {
+        let kind = Kind::ALL.into_iter().find(|kind| kind.as_str() == name);
+        kind.ok_or_else(|| UnknownKind(name.to_owned()))
     }
 }

@@ -1,69 +1,68 @@
-//! How replicas of a key become one. Pure: no clock, no chance, no files, no network.
+//! CRDT state, causality tracking and Merkle trees. This crate uses no clock, randomness or I/O.
 //!
-//! Every replica of a key holds its own copy, and copies drift: messages are late, doubled,
-//! reordered or lost, nodes crash and come back with less than they had. This crate says what a
-//! copy *is* and how two copies are joined, so that no acknowledged write ever disappears on the
-//! way.
+//! Replicas of a key diverge when messages are delayed, duplicated, reordered or lost, and when
+//! nodes lose data in a crash. This crate defines the state of a replica and a join of two states
+//! that never loses an acknowledged write.
 //!
 //! ```text
-//!   dot.rs         Event      one change: who made it, and what is claimed along with it
-//!   context.rs     Context    exactly which events are known: per actor disjoint intervals (lo, hi]
-//!   kind.rs        Kind       register, lww, counter, set, flag, max, map; strong
-//!   operation.rs   Operation  what a client wants done
-//!   state.rs       State      (content, context) of any kind, and the one join for all of them
-//!   change.rs                 what an operation makes of a state: a delta, which is a state
-//!   causal_part.rs CausalPart the same without payloads: enough to replace a value unread
-//!   read_view.rs   Reading    what a reader is shown
-//!   store.rs                  the content: one of the kinds; dots.rs, cell.rs, counter.rs, agreed.rs: its
-//!                             parts
-//!   lifetime.rs    Lifetime   how long a record takes space; the delete of what has expired
-//!   floor.rs       Floor      what is remembered of collected tombstones, and the join that heeds it
-//!   merkle.rs      Tree       which keys of two replicas differ
+//!   dot.rs         Event          a write's dot and the counter interval that it covers
+//!   context.rs     CausalContext  the known events, as disjoint intervals (lo, hi] per actor
+//!   kind.rs        Kind           register, lww, counter, set, flag, max, map; strong
+//!   operation.rs   Operation      a client's update
+//!   state.rs       CrdtState      content and context of any kind, and their join
+//!   change.rs                 converts an operation into a delta, which is also a state
+//!   causal_part.rs CausalPart     a state without payloads, to overwrite without reading
+//!   read_view.rs   ReadValue      the value returned to a client
+//!   store.rs                  the content of each kind, built from dots.rs, cell.rs,
+//!                             counter.rs and paxos_record.rs
+//!   lifetime.rs    Lifetime       record expiry and eligibility for garbage collection
+//!   watermark.rs   GcWatermark    the summary that replaces collected tombstones
+//!   merkle.rs      MerkleTree     finds the keys that differ between two replicas
 //! ```
 //!
-//! Read in that order. Three small things guard the promise from below: [`Standing`] (dot_note.rs)
-//! knows how much a coordinator may claim, [`Lease`] (lease.rs) never gives a counter twice, and
-//! [`ContextToken`] (context_token.rs) keeps the context of one key from being used on another. `codec.rs`
-//! turns all of it into bytes: equal states, equal bytes.
+//! Read the modules in that order. Three more types protect causality: [`ActorState`] determines
+//! the interval that an event may cover, [`CounterReservation`] never issues a counter twice, and
+//! [`ContextToken`] prevents the context of one key from being used on another. `codec.rs` provides
+//! the canonical encoding, in which equal states have equal bytes.
 //!
-//! The life of two concurrent writes:
+//! An example with two concurrent writes:
 //!
 //! ```
-//! use atoll_antientropy::{Actor, Event, Hybrid, Kind, Operation, Reading, Stamp, State};
+//! use atoll_antientropy::{Actor, DotEvent, HybridTimestamp, Kind, Operation, ReadValue, WriteStamp, CrdtState};
 //! use bytes::Bytes;
 //!
-//! let (here, there) = (Actor::new(1, 0), Actor::new(2, 0));
+//! let (propose_locally, there) = (Actor::new(1, 0), Actor::new(2, 0));
 //! let put = |value| Operation::Put { value: Bytes::from_static(value), expires_ms: None };
-//! let stamp = |actor, counter| Stamp {
-//!     event: Event::alone(actor, counter),
-//!     at: Hybrid::of(5_000, 0),
+//! let stamp = |actor, counter| WriteStamp {
+//!     event: DotEvent::single(actor, counter),
+//!     at: HybridTimestamp::new(5_000, 0),
 //!     wall_ms: 5_000,
 //!     operation: 0,
 //! };
-//! let nothing = State::unknown(Kind::Register);
+//! let nothing = CrdtState::unknown(Kind::Register);
 //!
-//! // Two clients that saw nothing write through two nodes. Each node sends the other its delta.
-//! let tea = nothing.change(&put(b"tea"), None, &stamp(here, 1))?;
+//! // Two clients write without a context through different nodes, which exchange deltas.
+//! let tea = nothing.change(&put(b"tea"), None, &stamp(propose_locally, 1))?;
 //! let milk = nothing.change(&put(b"milk"), None, &stamp(there, 1))?;
-//! let mut record = State::unknown(Kind::Register);
+//! let mut record = CrdtState::unknown(Kind::Register);
 //! record.join(milk);
 //! record.join(tea);
 //! assert_eq!(record.siblings(), 2);
 //!
-//! // A client reads both and writes what it made of them. Only what it saw is replaced.
+//! // A client reads both and writes a merged value, replacing only what it read.
 //! let seen = record.context().clone();
-//! record.join(record.change(&put(b"milk tea"), Some(&seen), &stamp(here, 2))?);
-//! let Reading::Register(siblings) = record.read(5_000) else { unreachable!() };
+//! record.join(record.change(&put(b"milk tea"), Some(&seen), &stamp(propose_locally, 2))?);
+//! let ReadValue::Register(siblings) = record.read(5_000) else { unreachable!() };
 //! assert_eq!(siblings.iter().map(|own| &own.value[..]).collect::<Vec<_>>(), [b"milk tea"]);
-//! # Ok::<(), atoll_antientropy::Refused>(())
+//! # Ok::<(), atoll_antientropy::ChangeError>(())
 //! ```
 
 #![deny(missing_docs)]
 
-mod agreed;
 mod causal_part;
 mod cell;
 mod change;
+mod change_error;
 mod codec;
 mod context;
 mod context_token;
@@ -72,37 +71,37 @@ mod digest;
 mod dot;
 mod dot_note;
 mod dots;
-mod floor;
 mod hybrid_clock;
 mod kind;
-mod lease;
 mod lifetime;
 mod limits;
 pub mod merkle;
 mod operation;
+mod paxos_record;
 mod read_view;
-mod refused;
+mod reservation;
 mod state;
 mod store;
+mod watermark;
 
-pub use agreed::Agreed;
 pub use causal_part::CausalPart;
-pub use change::Stamp;
-pub use codec::{DecodeError, Reader, write_bytes, write_varint};
-pub use context::{COUNTER_MAX, Context, Interval};
-pub use context_token::{ContextToken, INTERVALS_MAX, Secret, TokenError};
+pub use change::WriteStamp;
+pub use change_error::ChangeError;
+pub use codec::{ByteReader, DecodeError, write_bytes, write_varint};
+pub use context::{COUNTER_MAX, CausalContext, DotInterval};
+pub use context_token::{ClusterSecret, ContextToken, INTERVALS_MAX, TokenError};
 pub use digest::Digest;
-pub use dot::{Actor, Dot, Event};
-pub use dot_note::{DotNote, Standing};
-pub use floor::{Floor, Replica};
-pub use hybrid_clock::Hybrid;
+pub use dot::{Actor, Dot, DotEvent};
+pub use dot_note::{ActorState, DotNote};
+pub use hybrid_clock::HybridTimestamp;
 pub use kind::{Kind, UnknownKind};
-pub use lease::Lease;
 pub use lifetime::Lifetime;
 pub use limits::{
     DEPTH_MAX, ELEMENTS_MAX, FIELDS_MAX, NAME_BYTES_MAX, SESSIONS_FREE, SESSIONS_MAX,
 };
-pub use operation::{Field, FieldChange, Increment, Operation};
-pub use read_view::{Reading, Sibling};
-pub use refused::Refused;
-pub use state::State;
+pub use operation::{FieldChange, Increment, MapField, Operation};
+pub use paxos_record::PaxosRecord;
+pub use read_view::{ReadValue, Sibling};
+pub use reservation::CounterReservation;
+pub use state::CrdtState;
+pub use watermark::{GcWatermark, WatermarkedState};

@@ -1,106 +1,110 @@
-//! What a client wants done to a key, before anyone knows what comes of it.
+//! Client operations on a key.
 //!
-//! Clients send operations, not states: only a coordinator may give events. It turns the operation
-//! into a delta ([`State::change`](crate::State::change)) in the key's turn.
+//! Clients send operations instead of states, because only a coordinator may issue dots. The
+//! coordinator converts an operation into a delta ([`CrdtState::change`](crate::CrdtState::change))
+//! during its local write.
 
 use bytes::Bytes;
 
 use crate::{
     DEPTH_MAX, Kind,
-    codec::{DecodeError, Reader, write_bytes, write_signed, write_varint},
-    dots::{Item, RESERVED_MAX},
+    codec::{ByteReader, DecodeError, write_bytes, write_signed, write_varint},
+    dots::{DotItem, RESERVED_MAX},
 };
 
-/// What a client wants done.
+/// An update requested by a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Register, lww: writes a value. In a register that is a key's value it replaces what the
-    /// client had seen; in a register inside a map also what the coordinator knows, if the client
-    /// said nothing.
+    /// Writes a register or LWW value. In a top-level register, it replaces the values in the
+    /// client's context. In a map field, a put without a context replaces the values known to the
+    /// coordinator.
     Put {
-        /// Any bytes.
+        /// The value.
         value: Bytes,
-        /// Wall milliseconds since 1970 from which on no reader is shown it.
+        /// The expiry time in milliseconds since the Unix epoch.
         expires_ms: Option<u64>,
     },
-    /// Counter: adds, or takes away.
+    /// Increments or decrements a counter.
     Increment(Increment),
-    /// Set: these elements are in it. It wins over removals that have not seen it.
+    /// Adds elements to a set. It wins over concurrent removals.
     Add(Vec<Bytes>),
-    /// Set: these elements, as far as they were seen, are not in it.
+    /// Removes the observed additions of these elements from a set.
     Remove(Vec<Bytes>),
-    /// Flag: on. It wins over a disabling that has not seen it.
+    /// Enables a flag. It wins over concurrent disables.
     Enable,
-    /// Flag: off, as far as it was seen on.
+    /// Disables a flag by removing the observed enables.
     Disable,
-    /// Max: at least this.
+    /// Raises a maximum to at least this value.
     Raise(i64),
-    /// Map: changes of fields, each once, all in one event.
-    Update(Vec<(Field, FieldChange)>),
-    /// A delete, for any kind but max. Register, set, flag, map: what was seen is gone. Counter:
-    /// back to 0, as far as it was seen. Lww: the latest value is that there is none.
+    /// Changes distinct fields of a map in one event.
+    Update(Vec<(MapField, FieldChange)>),
+    /// Deletes a value of any kind except max. It removes the observed content of a register, set,
+    /// flag or map, resets the observed increments of a counter, and writes a timestamped delete to
+    /// an LWW value.
     Clear,
 }
 
-/// How a counter changes.
+/// A change of a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Increment {
-    /// By a session of a client. Counts once, however often and wherever it is repeated.
+    /// An increment within a client session. It counts once, however often and wherever it is
+    /// retried.
     Session {
-        /// The session's number, chosen at random by the client.
+        /// The session ID, chosen at random by the client.
         session: u128,
-        /// Greater with each change of this counter by this session, from 1.
+        /// The sequence number, which starts at 1 and increases with each change of this counter by
+        /// this session.
         sequence: u64,
-        /// All that this session has added to this counter so far, this change included. Goes on
-        /// over resets.
+        /// The session's running total for this counter, including this change. Resets do not
+        /// affect it.
         total: i64,
     },
-    /// Without a session: if it is repeated, it counts again.
+    /// An increment without a session. A retry counts again.
     Once(i64),
 }
 
-/// A field of a map. The same name with two kinds is two fields.
+/// A field of a map, identified by both name and kind.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Field {
-    /// Any bytes, at most [`NAME_BYTES_MAX`](crate::NAME_BYTES_MAX).
+pub struct MapField {
+    /// The name: at most [`NAME_BYTES_MAX`](crate::NAME_BYTES_MAX) arbitrary bytes.
     pub name: Bytes,
-    /// What the field holds.
+    /// The kind of the field's value.
     pub kind: Kind,
 }
 
-/// What happens to a field.
+/// A change of one map field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FieldChange {
-    /// It is changed; it comes into being if it is not there.
+    /// Applies an operation to the field, creating it if necessary.
     Change(Operation),
-    /// It is removed, as far as it was seen; the same as changing it by [`Operation::Clear`].
+    /// Removes the observed content of the field. Equivalent to [`Operation::Clear`].
     Remove,
 }
 
-/// The most elements and fields that one operation may list in all, 10,000. Reason: a field takes
-/// three bytes and becomes a hundred; and no set or level of a map may have more than a thousand.
+/// The maximum total number of elements and fields in one operation. A field of three encoded bytes
+/// takes about a hundred in memory, and no set or map level may exceed a thousand entries.
 const ITEMS_MAX: usize = 10_000;
 
 impl Operation {
-    /// Whether it makes sense for that kind, with all fields that it changes.
-    pub fn suits(&self, kind: Kind) -> bool {
-        let fields_suit = match self {
+    /// Returns true if the operation and all its nested field changes are valid for this kind.
+    pub fn is_valid_for(&self, kind: Kind) -> bool {
+        let fields_valid = match self {
             Operation::Update(fields) => fields.iter().all(|(field, change)| match change {
-                FieldChange::Change(operation) => operation.suits(field.kind),
+                FieldChange::Change(operation) => operation.is_valid_for(field.kind),
                 FieldChange::Remove => field.kind != Kind::Max,
             }),
             _ => true,
         };
-        fields_suit && self.fits(kind)
+        fields_valid && self.applies_to(kind)
     }
 
-    /// Whether doing it again changes nothing, anywhere and at any time: increments of a session, and
-    /// maxima. Repeating an addition to a set would bring back what was removed in between.
-    pub fn repeats_safely(&self) -> bool {
+    /// Returns true if a retry is harmless at any time and on any node, as for session increments
+    /// and maxima. A retried set addition could restore an element that was removed in between.
+    pub fn is_idempotent(&self) -> bool {
         match self {
             Operation::Increment(Increment::Session { .. }) | Operation::Raise(_) => true,
             Operation::Update(fields) => fields.iter().all(|(_, change)| match change {
-                FieldChange::Change(operation) => operation.repeats_safely(),
+                FieldChange::Change(operation) => operation.is_idempotent(),
                 FieldChange::Remove => false,
             }),
             Operation::Increment(Increment::Once(_))
@@ -113,13 +117,14 @@ impl Operation {
         }
     }
 
-    /// Whether it writes a last-write-wins value somewhere, so that its coordinator's clock matters.
-    pub fn goes_by_time(&self, kind: Kind) -> bool {
+    /// Returns true if the operation may write an LWW value and thus depends on the coordinator's
+    /// clock.
+    pub fn depends_on_clock(&self, kind: Kind) -> bool {
         match self {
             Operation::Put { .. } | Operation::Clear => matches!(kind, Kind::Lww | Kind::Map),
             Operation::Update(fields) => fields.iter().any(|(field, change)| match change {
-                FieldChange::Remove => Operation::Clear.goes_by_time(field.kind),
-                FieldChange::Change(operation) => operation.goes_by_time(field.kind),
+                FieldChange::Remove => Operation::Clear.depends_on_clock(field.kind),
+                FieldChange::Change(operation) => operation.depends_on_clock(field.kind),
             }),
             Operation::Increment(_)
             | Operation::Add(_)
@@ -130,8 +135,8 @@ impl Operation {
         }
     }
 
-    /// Whether it makes sense for that kind, leaving aside the fields that it changes.
-    pub(crate) fn fits(&self, kind: Kind) -> bool {
+    /// Returns true if the operation is valid for this kind, ignoring nested field changes.
+    pub(crate) fn applies_to(&self, kind: Kind) -> bool {
         match self {
             Operation::Put { .. } => matches!(kind, Kind::Register | Kind::Lww | Kind::Strong),
             Operation::Increment(Increment::Once(_)) => {
@@ -146,19 +151,19 @@ impl Operation {
         }
     }
 
-    /// Whether it takes something away, so that its coordinator must know what: a removal, a
-    /// disabling, a clearing, or a put that replaces a register inside a map.
+    /// Returns true if the operation removes observed data: a remove, disable, clear, or put into a
+    /// register field of a map. Clearing an LWW value is a timestamped write and does not count.
     ///
-    /// Then, without a context, the coordinator first reads strictly; with one, it first makes sure
-    /// that what it knows covers it. (Clearing an lww takes nothing away: it is a stamped write.)
-    pub fn takes_away(&self, kind: Kind) -> bool {
+    /// For such an operation, the coordinator first performs a strict read if the client sent no
+    /// context, and otherwise ensures that its state covers the client's context.
+    pub fn removes_observed(&self, kind: Kind) -> bool {
         match self {
             Operation::Remove(_) | Operation::Disable => true,
             Operation::Clear => kind != Kind::Lww,
             Operation::Update(fields) => fields.iter().any(|(field, change)| match change {
                 FieldChange::Remove => true,
                 FieldChange::Change(Operation::Put { .. }) => field.kind == Kind::Register,
-                FieldChange::Change(operation) => operation.takes_away(field.kind),
+                FieldChange::Change(operation) => operation.removes_observed(field.kind),
             }),
             Operation::Put { .. }
             | Operation::Increment(_)
@@ -168,8 +173,8 @@ impl Operation {
         }
     }
 
-    /// Whether it only takes something away: a removal, a disabling, a clearing, or an update that does nothing else to its
-    /// fields. What it leaves is smaller than what was there, so a node without free space takes it still.
+    /// Returns true if the operation consists only of removes, disables and clears. It shrinks the
+    /// value, so a node accepts it even when low on disk space.
     pub fn only_removes(&self) -> bool {
         match self {
             Operation::Remove(_) | Operation::Disable | Operation::Clear => true,
@@ -185,8 +190,8 @@ impl Operation {
         }
     }
 
-    /// What people call it.
-    pub(crate) fn word(&self) -> &'static str {
+    /// Returns the name used in messages.
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Operation::Put { .. } => "put",
             Operation::Increment(_) => "increment",
@@ -200,7 +205,7 @@ impl Operation {
         }
     }
 
-    /// The bytes: a tag, then what belongs to it. Lists stay in the client's order.
+    /// Encodes the operation as a tag followed by its arguments. Lists keep the client's order.
     ///
     /// ```text
     ///   1 put                  0 | value, or 1 | expires | value
@@ -274,23 +279,23 @@ impl Operation {
         }
     }
 
-    /// Reads those bytes and refuses all others. Values and elements are slices of `input`, not
-    /// copies. An operation that decodes may still be refused for what it asks.
+    /// Decodes an operation without validating it against a value. Values and elements are
+    /// zero-copy slices of `input`.
     pub fn decode(input: &Bytes) -> Result<Operation, DecodeError> {
-        let mut reader = Reader::new(input.clone());
+        let mut reader = ByteReader::new(input.clone());
         let mut items_left = ITEMS_MAX;
         let operation = Operation::decode_from(&mut reader, 1, &mut items_left)?;
         reader.finish()?;
         Ok(operation)
     }
 
-    /// `items_left` is how many elements and fields may still come.
+    /// Decodes one nested operation. `items_left` is the remaining budget of elements and fields.
     fn decode_from(
-        reader: &mut Reader,
+        reader: &mut ByteReader,
         depth: usize,
         items_left: &mut usize,
     ) -> Result<Operation, DecodeError> {
-        let mut list = |reader: &mut Reader| {
+        let mut list = |reader: &mut ByteReader| {
             let count = reader.count(1)?;
             *items_left = items_left.checked_sub(count).ok_or(DecodeError::TooMany)?;
             let mut elements = Vec::with_capacity(count.min(RESERVED_MAX));
@@ -321,11 +326,11 @@ impl Operation {
             8 => Operation::Raise(reader.signed()?),
             9 if depth > DEPTH_MAX => return Err(DecodeError::TooDeep),
             9 => {
-                let count = reader.count(Field::BYTES_MIN + 1)?;
+                let count = reader.count(MapField::BYTES_MIN + 1)?;
                 *items_left = items_left.checked_sub(count).ok_or(DecodeError::TooMany)?;
                 let mut fields = Vec::with_capacity(count.min(RESERVED_MAX));
                 for _ in 0..count {
-                    let field = Field::decode(reader)?;
+                    let field = MapField::decode(reader)?;
                     let change = match reader.byte()? {
                         0 => FieldChange::Remove,
                         1 => FieldChange::Change(Operation::decode_from(

@@ -1,117 +1,114 @@
-//! What a reader is shown of a state, at a given time.
+//! The value that a read returns for a state at a given time.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use crate::{
-    DEPTH_MAX, Dot, Field, Kind, State,
-    cell::Cell,
-    codec::{DecodeError, Reader, write_bytes, write_signed, write_varint},
-    dots::{DOT_BYTES_MIN, Item, RESERVED_MAX, decode_dot, encode_dot},
-    store::Store,
+    CrdtState, DEPTH_MAX, Dot, Kind, MapField,
+    cell::ValueCell,
+    codec::{ByteReader, DecodeError, write_bytes, write_signed, write_varint},
+    dots::{DOT_BYTES_MIN, DotItem, RESERVED_MAX, decode_dot, encode_dot},
+    store::ValueStore,
 };
 
-/// What a reader is shown.
+/// The client-visible value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reading {
-    /// The values that stand side by side, in order of their dots.
+pub enum ReadValue {
+    /// The siblings in dot order.
     Register(Vec<Sibling>),
     /// The latest value.
     Lww(Option<Sibling>),
-    /// The sum. Increments are refused beyond 64 bits, but two sides may each come close.
+    /// The sum. Increments beyond 64 bits are rejected, but merging replicas can exceed that range.
     Counter(i128),
     /// The elements, in ascending order.
     Set(Vec<Bytes>),
-    /// Whether it is on.
+    /// True if the flag is enabled.
     Flag(bool),
-    /// The greatest number that was put.
+    /// The greatest number written.
     Max(Option<i64>),
-    /// The fields that are there, in ascending order of name and kind.
-    Map(Vec<(Field, Reading)>),
-    /// What the owners have agreed on.
+    /// The visible fields, sorted by name and kind.
+    Map(Vec<(MapField, ReadValue)>),
+    /// The value of a strong key.
     Strong {
-        /// The revision of what is there, be it that there is no value; 0: there never was one.
+        /// The revision of the value or deletion, or 0 if the key never had a value.
         revision: u64,
         /// The value.
         value: Option<Bytes>,
     },
 }
 
-/// A value as a reader is shown it.
+/// One value of a register, as returned to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sibling {
-    /// The name of the change that wrote it.
+    /// The dot of the write.
     pub dot: Dot,
-    /// When, in wall milliseconds by the clock of its coordinator.
+    /// The write time in milliseconds, by the coordinator's wall clock.
     pub written_ms: u64,
-    /// From when on it is not shown any more, in wall milliseconds.
+    /// The expiry time in wall clock milliseconds.
     pub expires_ms: Option<u64>,
-    /// What the client wrote.
+    /// The value written by the client.
     pub value: Bytes,
 }
 
-impl State {
-    /// What a reader is shown at `now_ms`. Values that have expired by then are left out, and so
-    /// are repetitions: where one operation wrote a value twice, only that under the smallest dot. Two
-    /// different values under one number are no repetition, and both are shown.
-    pub fn read(&self, now_ms: u64) -> Reading {
+impl CrdtState {
+    /// Returns the value visible at `now_ms`, omitting expired values. If a retried operation wrote
+    /// the same value twice, only the smallest dot is returned. Different values with the same
+    /// operation ID are both returned.
+    pub fn read(&self, now_ms: u64) -> ReadValue {
         self.store().read(now_ms)
     }
 
-    /// Whether there is anything at `now_ms`: the key was written, and is neither deleted nor over.
-    /// A counter that was counted to 0 has a value, one that was reset has none; nor has a flag that
-    /// is off.
+    /// Returns true if the key has a value at `now_ms` that is neither deleted nor expired. A
+    /// counter whose increments sum to 0 has a value; a reset counter and a disabled flag do not.
     pub fn has_value(&self, now_ms: u64) -> bool {
-        self.store().is_alive() && !self.read(now_ms).is_nothing()
+        self.store().is_alive() && !self.read(now_ms).is_absent()
     }
 }
 
-impl Store {
-    fn read(&self, now_ms: u64) -> Reading {
+impl ValueStore {
+    fn read(&self, now_ms: u64) -> ReadValue {
         match self {
-            Store::Register(values) => {
+            ValueStore::Register(values) => {
                 let (mut operations, mut siblings) = (BTreeSet::new(), Vec::new());
                 for (dot, cell) in values.iter() {
                     let is_repetition = cell.operation != 0
                         && cell.is_visible(now_ms)
                         && !operations.insert((cell.operation, &cell.payload));
                     if !is_repetition {
-                        siblings.extend(Sibling::of(dot, cell, now_ms));
+                        siblings.extend(Sibling::from_cell(dot, cell, now_ms));
                     }
                 }
-                Reading::Register(siblings)
+                ReadValue::Register(siblings)
             }
-            Store::Lww(latest) => Reading::Lww(
-                latest
-                    .as_ref()
-                    .and_then(|latest| Sibling::of(&latest.dot, latest.value.as_ref()?, now_ms)),
-            ),
-            Store::Counter(counter) => Reading::Counter(counter.value()),
-            Store::Set(elements) => {
-                Reading::Set(elements.iter().map(|(element, _)| element.clone()).collect())
+            ValueStore::Lww(latest) => ReadValue::Lww(latest.as_ref().and_then(|latest| {
+                Sibling::from_cell(&latest.dot, latest.value.as_ref()?, now_ms)
+            })),
+            ValueStore::Counter(counter) => ReadValue::Counter(counter.value()),
+            ValueStore::Set(elements) => {
+                ReadValue::Set(elements.iter().map(|(element, _)| element.clone()).collect())
             }
-            Store::Flag(_) => Reading::Flag(self.is_alive()),
-            Store::Max(greatest) => Reading::Max(*greatest),
-            Store::Map(fields) => {
-                let shown = |(field, store): (&Field, &Store)| {
+            ValueStore::Flag(_) => ReadValue::Flag(self.is_alive()),
+            ValueStore::Max(greatest) => ReadValue::Max(*greatest),
+            ValueStore::Map(fields) => {
+                let visible = |(field, store): (&MapField, &ValueStore)| {
                     let reading = store.is_alive().then(|| store.read(now_ms))?;
-                    (!reading.is_nothing()).then(|| (field.clone(), reading))
+                    (!reading.is_absent()).then(|| (field.clone(), reading))
                 };
-                Reading::Map(fields.iter().filter_map(shown).collect())
+                ReadValue::Map(fields.iter().filter_map(visible).collect())
             }
-            Store::Strong(None) => Reading::Strong { revision: 0, value: None },
-            Store::Strong(Some(agreed)) => {
-                Reading::Strong { revision: agreed.revision, value: agreed.value.clone() }
+            ValueStore::Strong(None) => ReadValue::Strong { revision: 0, value: None },
+            ValueStore::Strong(Some(record)) => {
+                ReadValue::Strong { revision: record.revision, value: record.value.clone() }
             }
         }
     }
 }
 
 impl Sibling {
-    fn of(dot: &Dot, cell: &Cell, now_ms: u64) -> Option<Sibling> {
+    fn from_cell(dot: &Dot, cell: &ValueCell, now_ms: u64) -> Option<Sibling> {
         let value = cell.payload.clone().filter(|_| cell.is_visible(now_ms))?;
-        let Cell { written_ms, expires_ms, .. } = *cell;
+        let ValueCell { written_ms, expires_ms, .. } = *cell;
         Some(Sibling { dot: dot.clone(), written_ms, expires_ms, value })
     }
 
@@ -125,61 +122,61 @@ impl Sibling {
         write_bytes(out, &self.value);
     }
 
-    fn decode(reader: &mut Reader) -> Result<Sibling, DecodeError> {
+    fn decode(reader: &mut ByteReader) -> Result<Sibling, DecodeError> {
         let dot = decode_dot(reader)?;
         let written_ms = reader.varint()?;
-        let expires_ms = yes_or_no(reader)?.then(|| reader.varint()).transpose()?;
+        let expires_ms = read_bool(reader)?.then(|| reader.varint()).transpose()?;
         Ok(Sibling { dot, written_ms, expires_ms, value: reader.bytes()? })
     }
 }
 
-/// A dot, two numbers and a length.
+/// The minimum size of a dot, two numbers and a length.
 const SIBLING_BYTES_MIN: usize = DOT_BYTES_MIN + 3;
 
-impl Reading {
-    /// What kind of value was read.
+impl ReadValue {
+    /// Returns the kind of the value.
     pub fn kind(&self) -> Kind {
         match self {
-            Reading::Register(_) => Kind::Register,
-            Reading::Lww(_) => Kind::Lww,
-            Reading::Counter(_) => Kind::Counter,
-            Reading::Set(_) => Kind::Set,
-            Reading::Flag(_) => Kind::Flag,
-            Reading::Max(_) => Kind::Max,
-            Reading::Map(_) => Kind::Map,
-            Reading::Strong { .. } => Kind::Strong,
+            ReadValue::Register(_) => Kind::Register,
+            ReadValue::Lww(_) => Kind::Lww,
+            ReadValue::Counter(_) => Kind::Counter,
+            ReadValue::Set(_) => Kind::Set,
+            ReadValue::Flag(_) => Kind::Flag,
+            ReadValue::Max(_) => Kind::Max,
+            ReadValue::Map(_) => Kind::Map,
+            ReadValue::Strong { .. } => Kind::Strong,
         }
     }
 
-    /// Whether there is nothing to show. A counter and a flag always show something: one that was
-    /// never touched is at 0, or off.
-    pub fn is_nothing(&self) -> bool {
+    /// Returns true if there is no value. Counters and flags always have one, which defaults to 0
+    /// or false.
+    pub fn is_absent(&self) -> bool {
         match self {
-            Reading::Register(siblings) => siblings.is_empty(),
-            Reading::Lww(latest) => latest.is_none(),
-            Reading::Set(elements) => elements.is_empty(),
-            Reading::Max(greatest) => greatest.is_none(),
-            Reading::Map(fields) => fields.is_empty(),
-            Reading::Strong { value, .. } => value.is_none(),
-            Reading::Counter(_) | Reading::Flag(_) => false,
+            ReadValue::Register(siblings) => siblings.is_empty(),
+            ReadValue::Lww(latest) => latest.is_none(),
+            ReadValue::Set(elements) => elements.is_empty(),
+            ReadValue::Max(greatest) => greatest.is_none(),
+            ReadValue::Map(fields) => fields.is_empty(),
+            ReadValue::Strong { value, .. } => value.is_none(),
+            ReadValue::Counter(_) | ReadValue::Flag(_) => false,
         }
     }
 
-    /// How many elements this has that `other` lacks: elements of sets and names in maps, at any depth. A set or map inside a
-    /// map counts by what it holds. A name with values of several other kinds counts once.
-    pub fn elements_not_in(&self, other: &Reading) -> usize {
+    /// Counts the set elements and map field names, at any depth, that `other` lacks. A nested set
+    /// or map counts by its content. A name used with several other kinds counts once.
+    pub fn elements_not_in(&self, other: &ReadValue) -> usize {
         match (self, other) {
-            (Reading::Set(ours), Reading::Set(theirs)) => {
+            (ReadValue::Set(ours), ReadValue::Set(theirs)) => {
                 ours.iter().filter(|element| theirs.binary_search(element).is_err()).count()
             }
-            (Reading::Set(ours), _) => ours.len(),
-            (Reading::Map(ours), Reading::Map(theirs)) => fields_not_in(ours, theirs),
-            (Reading::Map(ours), _) => fields_not_in(ours, &[]),
+            (ReadValue::Set(ours), _) => ours.len(),
+            (ReadValue::Map(ours), ReadValue::Map(theirs)) => fields_not_in(ours, theirs),
+            (ReadValue::Map(ours), _) => fields_not_in(ours, &[]),
             _ => 0,
         }
     }
 
-    /// The canonical bytes: the kind's number, then
+    /// Returns the canonical encoding: the kind's number, followed by
     ///
     /// ```text
     ///   register   list of siblings: dot | written | 0, or 1 | expires | value
@@ -188,7 +185,7 @@ impl Reading {
     ///   set        list of elements, ascending
     ///   flag       0 or 1
     ///   max        0, or 1 | number (with sign)
-    ///   map        list of fields, ascending: name | kind | what follows the kind's number here
+    ///   map        list of fields, ascending: name | kind | content as in this table
     ///   strong     revision | 0, or 1 | value
     /// ```
     pub fn encode(&self) -> Vec<u8> {
@@ -199,32 +196,32 @@ impl Reading {
 
     fn encode_into(&self, out: &mut Vec<u8>) {
         match self {
-            Reading::Register(siblings) => {
+            ReadValue::Register(siblings) => {
                 write_varint(out, siblings.len() as u64);
                 siblings.iter().for_each(|sibling| sibling.encode(out));
             }
-            Reading::Lww(latest) => {
+            ReadValue::Lww(latest) => {
                 out.push(latest.is_some().into());
                 latest.iter().for_each(|latest| latest.encode(out));
             }
-            Reading::Counter(value) => out.extend_from_slice(&value.to_be_bytes()),
-            Reading::Set(elements) => {
+            ReadValue::Counter(value) => out.extend_from_slice(&value.to_be_bytes()),
+            ReadValue::Set(elements) => {
                 write_varint(out, elements.len() as u64);
                 elements.iter().for_each(|element| write_bytes(out, element));
             }
-            Reading::Flag(is_on) => out.push((*is_on).into()),
-            Reading::Max(greatest) => {
+            ReadValue::Flag(is_on) => out.push((*is_on).into()),
+            ReadValue::Max(greatest) => {
                 out.push(greatest.is_some().into());
                 greatest.iter().for_each(|greatest| write_signed(out, *greatest));
             }
-            Reading::Map(fields) => {
+            ReadValue::Map(fields) => {
                 write_varint(out, fields.len() as u64);
                 for (field, reading) in fields {
                     field.encode(out);
                     reading.encode_into(out);
                 }
             }
-            Reading::Strong { revision, value } => {
+            ReadValue::Strong { revision, value } => {
                 write_varint(out, *revision);
                 out.push(value.is_some().into());
                 value.iter().for_each(|value| write_bytes(out, value));
@@ -232,75 +229,79 @@ impl Reading {
         }
     }
 
-    /// Reads the canonical bytes and refuses all others. Values and elements are slices of `input`,
-    /// not copies.
-    pub fn decode(input: &Bytes) -> Result<Reading, DecodeError> {
-        let mut reader = Reader::new(input.clone());
+    /// Decodes the canonical encoding and rejects any other. Values and elements are zero-copy
+    /// slices of `input`.
+    pub fn decode(input: &Bytes) -> Result<ReadValue, DecodeError> {
+        let mut reader = ByteReader::new(input.clone());
         let number = reader.byte()?;
-        let kind = Kind::of_number(number).ok_or(DecodeError::Tag(number))?;
-        let reading = Reading::decode_from(&mut reader, kind, 1)?;
+        let kind = Kind::from_number(number).ok_or(DecodeError::Tag(number))?;
+        let reading = ReadValue::decode_from(&mut reader, kind, 1)?;
         reader.finish()?;
         Ok(reading)
     }
 
-    fn decode_from(reader: &mut Reader, kind: Kind, depth: usize) -> Result<Reading, DecodeError> {
+    fn decode_from(
+        reader: &mut ByteReader,
+        kind: Kind,
+        depth: usize,
+    ) -> Result<ReadValue, DecodeError> {
         Ok(match kind {
             Kind::Register => {
                 let siblings = list(reader, SIBLING_BYTES_MIN, Sibling::decode)?;
                 if !siblings.is_sorted_by(|a, b| a.dot < b.dot) {
                     return Err(DecodeError::Order);
                 }
-                Reading::Register(siblings)
+                ReadValue::Register(siblings)
             }
             Kind::Lww => {
-                let latest = yes_or_no(reader)?.then(|| Sibling::decode(reader)).transpose()?;
-                Reading::Lww(latest)
+                let latest = read_bool(reader)?.then(|| Sibling::decode(reader)).transpose()?;
+                ReadValue::Lww(latest)
             }
-            Kind::Counter => Reading::Counter(reader.u128()? as i128),
+            Kind::Counter => ReadValue::Counter(reader.u128()? as i128),
             Kind::Set => {
-                let elements = list(reader, 1, Reader::bytes)?;
+                let elements = list(reader, 1, ByteReader::bytes)?;
                 if !elements.is_sorted_by(|a, b| a < b) {
                     return Err(DecodeError::Order);
                 }
-                Reading::Set(elements)
+                ReadValue::Set(elements)
             }
-            Kind::Flag => Reading::Flag(yes_or_no(reader)?),
-            Kind::Max => Reading::Max(yes_or_no(reader)?.then(|| reader.signed()).transpose()?),
+            Kind::Flag => ReadValue::Flag(read_bool(reader)?),
+            Kind::Max => ReadValue::Max(read_bool(reader)?.then(|| reader.signed()).transpose()?),
             Kind::Map if depth > DEPTH_MAX => return Err(DecodeError::TooDeep),
             Kind::Map => {
-                let fields = list(reader, Field::BYTES_MIN + 1, |reader| {
-                    let field = Field::decode(reader)?;
-                    let reading = Reading::decode_from(reader, field.kind, depth + 1)?;
+                let fields = list(reader, MapField::BYTES_MIN + 1, |reader| {
+                    let field = MapField::decode(reader)?;
+                    let reading = ReadValue::decode_from(reader, field.kind, depth + 1)?;
                     Ok((field, reading))
                 })?;
                 if !fields.is_sorted_by(|(a, _), (b, _)| a < b) {
                     return Err(DecodeError::Order);
                 }
-                Reading::Map(fields)
+                ReadValue::Map(fields)
             }
-            Kind::Strong => Reading::Strong {
+            Kind::Strong => ReadValue::Strong {
                 revision: reader.varint()?,
-                value: yes_or_no(reader)?.then(|| reader.bytes()).transpose()?,
+                value: read_bool(reader)?.then(|| reader.bytes()).transpose()?,
             },
         })
     }
 }
 
-fn fields_not_in(ours: &[(Field, Reading)], theirs: &[(Field, Reading)]) -> usize {
-    fn names(fields: &[(Field, Reading)]) -> BTreeSet<&Bytes> {
+fn fields_not_in(ours: &[(MapField, ReadValue)], theirs: &[(MapField, ReadValue)]) -> usize {
+    fn names(fields: &[(MapField, ReadValue)]) -> BTreeSet<&Bytes> {
         let leaves =
             fields.iter().filter(|(field, _)| !matches!(field.kind, Kind::Set | Kind::Map));
         leaves.map(|(field, _)| &field.name).collect()
     }
-    let nothing = Reading::Map(Vec::new());
+    let empty = ReadValue::Map(Vec::new());
     let nested = ours.iter().map(|(field, reading)| {
         let index = theirs.binary_search_by(|(other, _)| other.cmp(field));
-        reading.elements_not_in(index.map_or(&nothing, |index| &theirs[index].1))
+        reading.elements_not_in(index.map_or(&empty, |index| &theirs[index].1))
     });
     names(ours).difference(&names(theirs)).count() + nested.sum::<usize>()
 }
 
-fn yes_or_no(reader: &mut Reader) -> Result<bool, DecodeError> {
+fn read_bool(reader: &mut ByteReader) -> Result<bool, DecodeError> {
     match reader.byte()? {
         0 => Ok(false),
         1 => Ok(true),
@@ -309,9 +310,9 @@ fn yes_or_no(reader: &mut Reader) -> Result<bool, DecodeError> {
 }
 
 fn list<T>(
-    reader: &mut Reader,
+    reader: &mut ByteReader,
     item_bytes_min: usize,
-    mut item: impl FnMut(&mut Reader) -> Result<T, DecodeError>,
+    mut item: impl FnMut(&mut ByteReader) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
     let count = reader.count(item_bytes_min)?;
     let mut items = Vec::with_capacity(count.min(RESERVED_MAX));

@@ -1,13 +1,13 @@
-//! What a key or a field holds: one of eight kinds of content, and one join for all of them.
+//! The content of a key or map field, for each of the eight kinds, and its join.
 //!
 //! ```text
 //!   register   dot -> cell          ┐
-//!   set        element -> dots      │ dot stores: the contexts say what is gone
+//!   set        element -> dots      │ dot stores: the contexts record removals
 //!   flag       dots                 ┘
 //!   lww        the latest cell      ┐
-//!   counter    session -> totals    │ lattices: the greater wins, and nothing is ever gone
+//!   counter    session -> totals    │ lattices: the greater value wins
 //!   max        the greatest number  │
-//!   strong     what was agreed on   ┘
+//!   strong     the Paxos record     ┘
 //!   map        (name, kind) -> any of these: a dot store whose fields may be lattices
 //! ```
 
@@ -16,267 +16,307 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use crate::{
-    Context, DEPTH_MAX, Dot, Field, FieldChange, Hybrid, Increment, Kind, Operation,
-    agreed::Agreed,
-    cell::Cell,
-    codec::{DecodeError, Reader, write_signed, write_varint},
+    CausalContext, DEPTH_MAX, Dot, FieldChange, HybridTimestamp, Increment, Kind, MapField,
+    Operation,
+    cell::ValueCell,
+    codec::{ByteReader, DecodeError, write_signed, write_varint},
     counter::Counter,
-    dots::{Content, DotFun, DotMap, DotSet, Item, decode_dot, encode_dot},
+    dots::{CausalContent, DotFun, DotItem, DotMap, DotSet, decode_dot, encode_dot},
+    paxos_record::PaxosRecord,
 };
 
 /// The content of a key, or of a field of a map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Store {
-    Register(DotFun<Cell>),
+pub(crate) enum ValueStore {
+    Register(DotFun<ValueCell>),
     Lww(Option<Box<Lww>>),
     Counter(Counter),
     Set(DotMap<Bytes, DotSet>),
     Flag(DotSet),
     Max(Option<i64>),
-    Map(DotMap<Field, Store>),
-    Strong(Option<Box<Agreed>>),
+    Map(DotMap<MapField, ValueStore>),
+    Strong(Option<Box<PaxosRecord>>),
 }
 
-/// The latest value, or its latest deletion. Later is greater; under one stamp the deletion is, which expiry makes.
+/// The latest value or deletion of an LWW register. Later is greater. With equal timestamps the
+/// deletion wins, which expiry relies on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lww {
-    pub at: Hybrid,
+    pub at: HybridTimestamp,
     pub dot: Dot,
-    /// Nothing: it was deleted at that time.
-    pub value: Option<Cell>,
+    /// `None` for a deletion.
+    pub value: Option<ValueCell>,
 }
 
-impl Store {
-    /// Nothing of the given kind.
-    pub fn empty(kind: Kind) -> Store {
+impl ValueStore {
+    /// Returns an empty store of the given kind.
+    pub fn empty(kind: Kind) -> ValueStore {
         match kind {
-            Kind::Register => Store::Register(DotFun::default()),
-            Kind::Lww => Store::Lww(None),
-            Kind::Counter => Store::Counter(Counter::default()),
-            Kind::Set => Store::Set(DotMap::default()),
-            Kind::Flag => Store::Flag(DotSet::default()),
-            Kind::Max => Store::Max(None),
-            Kind::Map => Store::Map(DotMap::default()),
-            Kind::Strong => Store::Strong(None),
+            Kind::Register => ValueStore::Register(DotFun::default()),
+            Kind::Lww => ValueStore::Lww(None),
+            Kind::Counter => ValueStore::Counter(Counter::default()),
+            Kind::Set => ValueStore::Set(DotMap::default()),
+            Kind::Flag => ValueStore::Flag(DotSet::default()),
+            Kind::Max => ValueStore::Max(None),
+            Kind::Map => ValueStore::Map(DotMap::default()),
+            Kind::Strong => ValueStore::Strong(None),
         }
     }
 
     pub fn kind(&self) -> Kind {
         match self {
-            Store::Register(_) => Kind::Register,
-            Store::Lww(_) => Kind::Lww,
-            Store::Counter(_) => Kind::Counter,
-            Store::Set(_) => Kind::Set,
-            Store::Flag(_) => Kind::Flag,
-            Store::Max(_) => Kind::Max,
-            Store::Map(_) => Kind::Map,
-            Store::Strong(_) => Kind::Strong,
+            ValueStore::Register(_) => Kind::Register,
+            ValueStore::Lww(_) => Kind::Lww,
+            ValueStore::Counter(_) => Kind::Counter,
+            ValueStore::Set(_) => Kind::Set,
+            ValueStore::Flag(_) => Kind::Flag,
+            ValueStore::Max(_) => Kind::Max,
+            ValueStore::Map(_) => Kind::Map,
+            ValueStore::Strong(_) => Kind::Strong,
         }
     }
 
-    /// A field, if this is a map that has it.
-    pub fn field(&self, field: &Field) -> Option<&Store> {
+    /// Returns a field, if this is a map that contains it.
+    pub fn field(&self, field: &MapField) -> Option<&ValueStore> {
         match self {
-            Store::Map(fields) => fields.get(field),
+            ValueStore::Map(fields) => fields.get(field),
             _ => None,
         }
     }
 
-    /// How many sessions an operation begins in counters that have many.
-    pub fn scarce_sessions(&self, operation: &Operation) -> usize {
+    /// Returns the number of new sessions that the operation would add to counters near their
+    /// limit.
+    pub fn reserved_sessions_needed(&self, operation: &Operation) -> usize {
         match (self, operation) {
-            (Store::Counter(counter), Operation::Increment(Increment::Session { session, .. })) => {
-                usize::from(counter.is_scarce(*session))
-            }
-            (Store::Map(own), Operation::Update(fields)) => {
-                let begun = fields.iter().map(|(field, change)| match (own.get(field), change) {
-                    (Some(store), FieldChange::Change(change)) => store.scarce_sessions(change),
+            (
+                ValueStore::Counter(counter),
+                Operation::Increment(Increment::Session { session, .. }),
+            ) => usize::from(counter.needs_reserved_slot(*session)),
+            (ValueStore::Map(own), Operation::Update(fields)) => {
+                let counts = fields.iter().map(|(field, change)| match (own.get(field), change) {
+                    (Some(store), FieldChange::Change(change)) => {
+                        store.reserved_sessions_needed(change)
+                    }
                     _ => 0,
                 });
-                begun.sum()
+                counts.sum()
             }
             _ => 0,
         }
     }
 
-    /// Whether there is something that a reader may be shown, expired or not.
+    /// Returns true if there is a value, even an expired one.
     pub fn is_alive(&self) -> bool {
         match self {
-            Store::Register(values) => !values.is_empty(),
-            Store::Lww(latest) => latest.as_ref().is_some_and(|latest| latest.value.is_some()),
-            Store::Counter(counter) => counter.is_alive(),
-            Store::Set(elements) => elements.len() > 0,
-            Store::Flag(dots) => !dots.is_empty(),
-            Store::Max(greatest) => greatest.is_some(),
-            Store::Map(fields) => fields.iter().any(|(_, store)| store.is_alive()),
-            Store::Strong(agreed) => agreed.as_ref().is_some_and(|agreed| agreed.value.is_some()),
+            ValueStore::Register(values) => !values.is_empty(),
+            ValueStore::Lww(latest) => latest.as_ref().is_some_and(|latest| latest.value.is_some()),
+            ValueStore::Counter(counter) => counter.is_alive(),
+            ValueStore::Set(elements) => elements.len() > 0,
+            ValueStore::Flag(dots) => !dots.is_empty(),
+            ValueStore::Max(greatest) => greatest.is_some(),
+            ValueStore::Map(fields) => fields.iter().any(|(_, store)| store.is_alive()),
+            ValueStore::Strong(record) => {
+                record.as_ref().is_some_and(|record| record.value.is_some())
+            }
         }
     }
 
-    /// Reads the canonical bytes of one kind and refuses all others. A map that is a key's value is
-    /// at depth 1, the maps in it at depth 2.
-    pub fn decode(reader: &mut Reader, kind: Kind, depth: usize) -> Result<Store, DecodeError> {
+    /// Decodes the canonical encoding of one kind and rejects any other. A top-level map has depth
+    /// 1.
+    pub fn decode(
+        reader: &mut ByteReader,
+        kind: Kind,
+        depth: usize,
+    ) -> Result<ValueStore, DecodeError> {
         Ok(match kind {
-            Kind::Register => Store::Register(DotFun::decode(reader)?),
-            Kind::Lww => Store::Lww(Lww::decode(reader)?),
-            Kind::Counter => Store::Counter(Counter::decode(reader)?),
+            Kind::Register => ValueStore::Register(DotFun::decode(reader)?),
+            Kind::Lww => ValueStore::Lww(Lww::decode(reader)?),
+            Kind::Counter => ValueStore::Counter(Counter::decode(reader)?),
             Kind::Set => {
-                let dots = |reader: &mut Reader, _: &Bytes| DotSet::decode(reader);
-                Store::Set(DotMap::decode(reader, DotSet::BYTES_MIN, dots)?)
+                let dots = |reader: &mut ByteReader, _: &Bytes| DotSet::decode(reader);
+                ValueStore::Set(DotMap::decode(reader, DotSet::BYTES_MIN, dots)?)
             }
-            Kind::Flag => Store::Flag(DotSet::decode(reader)?),
-            Kind::Max => Store::Max(match reader.byte()? {
+            Kind::Flag => ValueStore::Flag(DotSet::decode(reader)?),
+            Kind::Max => ValueStore::Max(match reader.byte()? {
                 0 => None,
                 1 => Some(reader.signed()?),
                 other => return Err(DecodeError::Tag(other)),
             }),
             Kind::Map if depth > DEPTH_MAX => return Err(DecodeError::TooDeep),
             Kind::Map => {
-                let field = |reader: &mut Reader, field: &Field| {
-                    Store::decode(reader, field.kind, depth + 1)
+                let field = |reader: &mut ByteReader, field: &MapField| {
+                    ValueStore::decode(reader, field.kind, depth + 1)
                 };
-                Store::Map(DotMap::decode(reader, MAX_BYTES_MIN, field)?)
+                ValueStore::Map(DotMap::decode(reader, MAX_BYTES_MIN, field)?)
             }
-            Kind::Strong => Store::Strong(Agreed::decode(reader)?),
+            Kind::Strong => ValueStore::Strong(PaxosRecord::decode(reader)?),
         })
     }
 }
 
-/// A tag and a number: the smallest content there is.
+/// The size of the smallest content: a tag and a number.
 const MAX_BYTES_MIN: usize = 2;
 
-impl Content for Store {
+impl CausalContent for ValueStore {
     /// Panics if the kinds differ.
-    fn join(&mut self, own: &Context, other: Store, others: &Context, joined: &Context) {
+    fn join(
+        &mut self,
+        own: &CausalContext,
+        other: ValueStore,
+        others: &CausalContext,
+        joined: &CausalContext,
+    ) {
         match (self, other) {
-            (Store::Register(ours), Store::Register(theirs)) => {
+            (ValueStore::Register(ours), ValueStore::Register(theirs)) => {
                 ours.join(own, theirs, others, joined);
             }
-            (Store::Set(ours), Store::Set(theirs)) => ours.join(own, theirs, others, joined),
-            (Store::Flag(ours), Store::Flag(theirs)) => ours.join(own, theirs, others, joined),
-            (Store::Map(ours), Store::Map(theirs)) => ours.join(own, theirs, others, joined),
-            (Store::Counter(ours), Store::Counter(theirs)) => ours.join(theirs),
-            (Store::Lww(ours), Store::Lww(theirs)) => {
+            (ValueStore::Set(ours), ValueStore::Set(theirs)) => {
+                ours.join(own, theirs, others, joined)
+            }
+            (ValueStore::Flag(ours), ValueStore::Flag(theirs)) => {
+                ours.join(own, theirs, others, joined)
+            }
+            (ValueStore::Map(ours), ValueStore::Map(theirs)) => {
+                ours.join(own, theirs, others, joined)
+            }
+            (ValueStore::Counter(ours), ValueStore::Counter(theirs)) => ours.join(theirs),
+            (ValueStore::Lww(ours), ValueStore::Lww(theirs)) => {
                 if theirs > *ours {
                     *ours = theirs;
                 }
             }
-            (Store::Max(ours), Store::Max(theirs)) => *ours = (*ours).max(theirs),
-            (Store::Strong(ours), Store::Strong(theirs)) => {
+            (ValueStore::Max(ours), ValueStore::Max(theirs)) => *ours = (*ours).max(theirs),
+            (ValueStore::Strong(ours), ValueStore::Strong(theirs)) => {
                 if stamp(&theirs) > stamp(ours) {
                     *ours = theirs;
                 }
             }
-            (ours, theirs) => unlike(ours, &theirs),
+            (ours, theirs) => kind_mismatch(ours, &theirs),
         }
     }
 
-    fn forget(&mut self, others: &Context, joined: &Context) {
+    fn remove_observed(&mut self, others: &CausalContext, joined: &CausalContext) {
         match self {
-            Store::Register(values) => values.forget(others, joined),
-            Store::Set(elements) => elements.forget(others, joined),
-            Store::Flag(dots) => dots.forget(others, joined),
-            Store::Map(fields) => fields.forget(others, joined),
-            Store::Lww(_) | Store::Counter(_) | Store::Max(_) | Store::Strong(_) => {}
+            ValueStore::Register(values) => values.remove_observed(others, joined),
+            ValueStore::Set(elements) => elements.remove_observed(others, joined),
+            ValueStore::Flag(dots) => dots.remove_observed(others, joined),
+            ValueStore::Map(fields) => fields.remove_observed(others, joined),
+            ValueStore::Lww(_)
+            | ValueStore::Counter(_)
+            | ValueStore::Max(_)
+            | ValueStore::Strong(_) => {}
         }
     }
 
-    fn absorbs(&self, own: &Context, other: &Store, others: &Context) -> bool {
+    fn absorbs(&self, own: &CausalContext, other: &ValueStore, others: &CausalContext) -> bool {
         match (self, other) {
-            (Store::Register(ours), Store::Register(theirs)) => ours.absorbs(own, theirs, others),
-            (Store::Set(ours), Store::Set(theirs)) => ours.absorbs(own, theirs, others),
-            (Store::Flag(ours), Store::Flag(theirs)) => ours.absorbs(own, theirs, others),
-            (Store::Map(ours), Store::Map(theirs)) => ours.absorbs(own, theirs, others),
-            (Store::Counter(ours), Store::Counter(theirs)) => ours.absorbs(theirs),
-            (Store::Lww(ours), Store::Lww(theirs)) => theirs <= ours,
-            (Store::Max(ours), Store::Max(theirs)) => theirs <= ours,
-            (Store::Strong(ours), Store::Strong(theirs)) => stamp(theirs) <= stamp(ours),
-            (ours, theirs) => unlike(ours, theirs),
+            (ValueStore::Register(ours), ValueStore::Register(theirs)) => {
+                ours.absorbs(own, theirs, others)
+            }
+            (ValueStore::Set(ours), ValueStore::Set(theirs)) => ours.absorbs(own, theirs, others),
+            (ValueStore::Flag(ours), ValueStore::Flag(theirs)) => ours.absorbs(own, theirs, others),
+            (ValueStore::Map(ours), ValueStore::Map(theirs)) => ours.absorbs(own, theirs, others),
+            (ValueStore::Counter(ours), ValueStore::Counter(theirs)) => ours.absorbs(theirs),
+            (ValueStore::Lww(ours), ValueStore::Lww(theirs)) => theirs <= ours,
+            (ValueStore::Max(ours), ValueStore::Max(theirs)) => theirs <= ours,
+            (ValueStore::Strong(ours), ValueStore::Strong(theirs)) => stamp(theirs) <= stamp(ours),
+            (ours, theirs) => kind_mismatch(ours, theirs),
         }
     }
 
-    fn outlives(&self, others: &Context) -> bool {
+    fn survives(&self, others: &CausalContext) -> bool {
         match self {
-            Store::Register(values) => values.outlives(others),
-            Store::Set(elements) => elements.outlives(others),
-            Store::Flag(dots) => dots.outlives(others),
-            Store::Map(fields) => fields.outlives(others),
-            Store::Lww(_) | Store::Counter(_) | Store::Max(_) | Store::Strong(_) => true,
+            ValueStore::Register(values) => values.survives(others),
+            ValueStore::Set(elements) => elements.survives(others),
+            ValueStore::Flag(dots) => dots.survives(others),
+            ValueStore::Map(fields) => fields.survives(others),
+            ValueStore::Lww(_)
+            | ValueStore::Counter(_)
+            | ValueStore::Max(_)
+            | ValueStore::Strong(_) => true,
         }
     }
 
-    /// What lies under no dot is known to nobody who does not have it.
-    fn is_known(&self, context: &Context) -> bool {
+    /// Content without dots cannot be implied by a context.
+    fn is_known(&self, context: &CausalContext) -> bool {
         match self {
-            Store::Register(values) => values.is_known(context),
-            Store::Set(elements) => elements.is_known(context),
-            Store::Flag(dots) => dots.is_known(context),
-            Store::Map(fields) => fields.is_known(context),
-            Store::Lww(_) | Store::Counter(_) | Store::Max(_) | Store::Strong(_) => self.is_empty(),
+            ValueStore::Register(values) => values.is_known(context),
+            ValueStore::Set(elements) => elements.is_known(context),
+            ValueStore::Flag(dots) => dots.is_known(context),
+            ValueStore::Map(fields) => fields.is_known(context),
+            ValueStore::Lww(_)
+            | ValueStore::Counter(_)
+            | ValueStore::Max(_)
+            | ValueStore::Strong(_) => self.is_empty(),
         }
     }
 
-    fn is_sound(&self, context: &Context) -> bool {
+    fn is_consistent(&self, context: &CausalContext) -> bool {
         match self {
-            Store::Register(values) => values.is_sound(context),
-            Store::Set(elements) => elements.is_sound(context),
-            Store::Flag(dots) => dots.is_sound(context),
-            Store::Map(fields) => fields.is_sound(context),
-            Store::Lww(_) | Store::Counter(_) | Store::Max(_) | Store::Strong(_) => true,
+            ValueStore::Register(values) => values.is_consistent(context),
+            ValueStore::Set(elements) => elements.is_consistent(context),
+            ValueStore::Flag(dots) => dots.is_consistent(context),
+            ValueStore::Map(fields) => fields.is_consistent(context),
+            ValueStore::Lww(_)
+            | ValueStore::Counter(_)
+            | ValueStore::Max(_)
+            | ValueStore::Strong(_) => true,
         }
     }
 
     fn is_empty(&self) -> bool {
         match self {
-            Store::Register(values) => values.is_empty(),
-            Store::Lww(latest) => latest.is_none(),
-            Store::Counter(counter) => counter.is_empty(),
-            Store::Set(elements) => elements.is_empty(),
-            Store::Flag(dots) => dots.is_empty(),
-            Store::Max(greatest) => greatest.is_none(),
-            Store::Map(fields) => fields.is_empty(),
-            Store::Strong(agreed) => agreed.is_none(),
+            ValueStore::Register(values) => values.is_empty(),
+            ValueStore::Lww(latest) => latest.is_none(),
+            ValueStore::Counter(counter) => counter.is_empty(),
+            ValueStore::Set(elements) => elements.is_empty(),
+            ValueStore::Flag(dots) => dots.is_empty(),
+            ValueStore::Max(greatest) => greatest.is_none(),
+            ValueStore::Map(fields) => fields.is_empty(),
+            ValueStore::Strong(record) => record.is_none(),
         }
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Store::Register(values) => values.encode(out),
-            Store::Lww(latest) => Lww::encode(latest.as_deref(), out, Cell::encode),
-            Store::Counter(counter) => counter.encode(out),
-            Store::Set(elements) => elements.encode(out),
-            Store::Flag(dots) => dots.encode(out),
-            Store::Max(None) => out.push(0),
-            Store::Max(Some(greatest)) => {
+            ValueStore::Register(values) => values.encode(out),
+            ValueStore::Lww(latest) => Lww::encode(latest.as_deref(), out, ValueCell::encode),
+            ValueStore::Counter(counter) => counter.encode(out),
+            ValueStore::Set(elements) => elements.encode(out),
+            ValueStore::Flag(dots) => dots.encode(out),
+            ValueStore::Max(None) => out.push(0),
+            ValueStore::Max(Some(greatest)) => {
                 out.push(1);
                 write_signed(out, *greatest);
             }
-            Store::Map(fields) => fields.encode(out),
-            Store::Strong(agreed) => Agreed::encode(agreed.as_deref(), out),
+            ValueStore::Map(fields) => fields.encode(out),
+            ValueStore::Strong(record) => PaxosRecord::encode(record.as_deref(), out),
         }
     }
 
     fn encode_digest(&self, out: &mut Vec<u8>) {
         match self {
-            Store::Register(values) => values.encode_digest(out),
-            Store::Lww(latest) => Lww::encode(latest.as_deref(), out, Cell::encode_digest),
-            Store::Set(elements) => elements.encode_digest(out),
-            Store::Flag(dots) => dots.encode_digest(out),
-            Store::Map(fields) => fields.encode_digest(out),
-            Store::Strong(Some(agreed)) => agreed.encode_digest(out),
-            Store::Strong(None) => out.push(0),
-            Store::Counter(_) | Store::Max(_) => self.encode(out),
+            ValueStore::Register(values) => values.encode_digest(out),
+            ValueStore::Lww(latest) => {
+                Lww::encode(latest.as_deref(), out, ValueCell::encode_digest)
+            }
+            ValueStore::Set(elements) => elements.encode_digest(out),
+            ValueStore::Flag(dots) => dots.encode_digest(out),
+            ValueStore::Map(fields) => fields.encode_digest(out),
+            ValueStore::Strong(Some(record)) => record.encode_digest(out),
+            ValueStore::Strong(None) => out.push(0),
+            ValueStore::Counter(_) | ValueStore::Max(_) => self.encode(out),
         }
     }
 }
 
-/// How new it is; nothing is older than everything.
-fn stamp(agreed: &Option<Box<Agreed>>) -> Option<&[u8; 32]> {
-    agreed.as_ref().map(|agreed| &agreed.stamp)
+/// Returns the record's stamp. `None` sorts before every stamp.
+fn stamp(record: &Option<Box<PaxosRecord>>) -> Option<&[u8; 32]> {
+    record.as_ref().map(|record| &record.stamp)
 }
 
-/// Two kinds meet under one key or field: our own promise is broken, whoever decodes checks kinds.
-fn unlike(own: &Store, other: &Store) -> ! {
+/// Panics on a join of different kinds. This is a bug, because kinds are checked after decoding.
+fn kind_mismatch(own: &ValueStore, other: &ValueStore) -> ! {
     panic!("a {} was joined into a {}", other.kind(), own.kind())
 }
 
@@ -294,13 +334,13 @@ impl PartialOrd for Lww {
 }
 
 impl Lww {
-    /// Appends the canonical bytes, with the value as `cell` writes it.
+    /// Appends the canonical encoding, using `cell` to encode the value.
     ///
     /// ```text
     ///   0: nothing yet    1: deleted    2: a value
     ///   time, 8 bytes | dot | cell
     /// ```
-    fn encode(latest: Option<&Lww>, out: &mut Vec<u8>, cell: impl Fn(&Cell, &mut Vec<u8>)) {
+    fn encode(latest: Option<&Lww>, out: &mut Vec<u8>, cell: impl Fn(&ValueCell, &mut Vec<u8>)) {
         let Some(Lww { at, dot, value }) = latest else {
             return out.push(0);
         };
@@ -312,22 +352,22 @@ impl Lww {
         }
     }
 
-    fn decode(reader: &mut Reader) -> Result<Option<Box<Lww>>, DecodeError> {
+    fn decode(reader: &mut ByteReader) -> Result<Option<Box<Lww>>, DecodeError> {
         let has_value = match reader.byte()? {
             0 => return Ok(None),
             1 => false,
             2 => true,
             other => return Err(DecodeError::Tag(other)),
         };
-        let at = Hybrid(reader.u64()?);
+        let at = HybridTimestamp(reader.u64()?);
         let dot = decode_dot(reader)?;
-        let value = has_value.then(|| Cell::decode(reader)).transpose()?;
+        let value = has_value.then(|| ValueCell::decode(reader)).transpose()?;
         Ok(Some(Box::new(Lww { at, dot, value })))
     }
 }
 
-/// A field's name, and the number of its kind.
-impl Item for Field {
+/// Encoded as the name followed by the kind's number.
+impl DotItem for MapField {
     const BYTES_MIN: usize = 2;
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -336,10 +376,10 @@ impl Item for Field {
         out.push(self.kind.number());
     }
 
-    fn decode(reader: &mut Reader) -> Result<Field, DecodeError> {
+    fn decode(reader: &mut ByteReader) -> Result<MapField, DecodeError> {
         let name = reader.bytes()?;
         let number = reader.byte()?;
-        let kind = Kind::of_number(number).filter(|kind| Kind::MERGED.contains(kind));
-        Ok(Field { name, kind: kind.ok_or(DecodeError::Tag(number))? })
+        let kind = Kind::from_number(number).filter(|kind| Kind::MERGED.contains(kind));
+        Ok(MapField { name, kind: kind.ok_or(DecodeError::Tag(number))? })
     }
 }

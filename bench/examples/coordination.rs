@@ -1,20 +1,21 @@
-//! How many locks, transactions and watched changes a cluster makes per second, and what a crowd of watchers costs a writer.
+//! Measures the throughput of locks, transactions and watches, and the cost of many watchers to a
+//! writer.
 //!
 //! ```text
 //!   eval "$(atoll testnet env)"; atoll bucket create strong --kind strong
 //!   cargo run --release -p atoll-bench --example coordination -- strong lock 64
 //! ```
 //!
-//! The arguments are a strong bucket, the work, and the number of clients.
+//! The arguments are a strong bucket, the workload and the number of clients.
 //!
-//! | work | each client, again and again |
+//! | workload | each client repeatedly |
 //! |---|---|
-//! | `lock` | takes a lock of its own and gives it back |
-//! | `tx` | puts three keys of its own as one |
-//! | `put` | puts a key of its own |
-//! | `watch` | the same, and waits until its watch has told it |
-//! | `status` | asks each node what a scrape of `/metrics` asks it |
-//! | `crowd` | watches the key `0/a`, which `put` changes, until the program is ended |
+//! | `lock` | acquires and releases its own lock |
+//! | `tx` | puts its own three keys in one transaction |
+//! | `put` | puts its own key |
+//! | `watch` | puts its own key and waits for the watch notification |
+//! | `status` | sends each node the requests of a `/metrics` scrape |
+//! | `crowd` | watches the key `0/a`, which `put` changes, until the program is stopped |
 
 use std::{env, error::Error, sync::Arc, time::Duration};
 
@@ -24,12 +25,12 @@ use tokio::{
     time::Instant,
 };
 
-type Result<T> = std::result::Result<T, Box<dyn Error>>;
+type ExampleResult<T> = std::result::Result<T, Box<dyn Error>>;
 
 const LENGTH: Duration = Duration::from_secs(3);
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
+async fn main() -> ExampleResult<()> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let [bucket, work, clients] = &arguments[..] else {
         return Err("usage: coordination BUCKET lock|tx|put|watch|status|crowd CLIENTS".into());
@@ -37,38 +38,38 @@ async fn main() -> Result<()> {
     let profile = Profile::load(env::var("ATOLL_CLUSTER")?.as_ref())?;
     let client = Arc::new(Client::connect(&profile).await?);
     let options = Options { bucket: Some(bucket.clone()), ..Options::default() };
-    let (local, mut all, began) = (LocalSet::new(), JoinSet::new(), Instant::now());
+    let (local, mut all, started_at) = (LocalSet::new(), JoinSet::new(), Instant::now());
     for number in 0..clients.parse()? {
         all.spawn_local_on(repeat(client.clone(), options.clone(), work.clone(), number), &local);
     }
-    let times: Result<Vec<_>> = local.run_until(all.join_all()).await.into_iter().collect();
+    let times: ExampleResult<Vec<_>> = local.run_until(all.join_all()).await.into_iter().collect();
     let mut times = times?.concat();
     times.sort_unstable();
-    let per_second = times.len() as f64 / began.elapsed().as_secs_f64();
-    let median = times.get(times.len() / 2).ok_or("nothing was done")?;
+    let per_second = times.len() as f64 / started_at.elapsed().as_secs_f64();
+    let median = times.get(times.len() / 2).ok_or("no operation completed")?;
     println!("{work}: {per_second:.0} per second, p50 {median:.2?}");
     client.close().await;
     Ok(())
 }
 
-/// One client. Gives how long each round took.
+/// Runs one client and returns the latency of each iteration.
 async fn repeat(
     client: Arc<Client>,
     options: Options,
     work: String,
     number: u32,
-) -> Result<Vec<Duration>> {
+) -> ExampleResult<Vec<Duration>> {
     let [a, b, c, lock] = ["a", "b", "c", "lock"].map(|key| format!("{number}/{key}").into_bytes());
     let mut watch = client.watch(if work == "crowd" { b"0/a" } else { &a }, None, &options);
     if work == "crowd" {
         loop {
-            drop(watch.next().await); // it goes on after an error
+            drop(watch.next().await); // the watch continues after an error
         }
     }
     watch.next().await?;
     let (end, mut times) = (Instant::now() + LENGTH, Vec::new());
     while Instant::now() < end {
-        let began = Instant::now();
+        let started_at = Instant::now();
         match work.as_str() {
             "lock" => {
                 client.lock(&lock, "bench", LENGTH, end, &options).await?.release().await?;
@@ -94,9 +95,9 @@ async fn repeat(
                 }
                 client.moves(LENGTH).await;
             }
-            other => return Err(format!("there is no work `{other}`").into()),
+            other => return Err(format!("unknown workload `{other}`").into()),
         }
-        times.push(began.elapsed());
+        times.push(started_at.elapsed());
     }
     Ok(times)
 }

@@ -1,6 +1,6 @@
-//! Numbers as people read them: in the terminal, on the page and in a comparison the same.
+//! Number formatting shared by the terminal summary, the HTML page and comparisons.
 
-/// 1234567 as 1,234,567.
+/// Formats a number with thousands separators: 1,234,567.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
@@ -13,12 +13,12 @@ pub fn grouped(number: u64) -> String {
     out
 }
 
-/// So many per second: with a digit behind the point as long as that says something.
+/// Formats a rate, with one decimal place below 100.
 pub fn grouped_rate(per_second: f64) -> String {
     if per_second < 100.0 { format!("{per_second:.1}") } else { grouped(per_second.round() as u64) }
 }
 
-/// Milliseconds, without the unit.
+/// Formats milliseconds without the unit.
 pub fn milliseconds(value: f64) -> String {
     match value {
         value if value < 10.0 => format!("{value:.2}"),
@@ -27,7 +27,8 @@ pub fn milliseconds(value: f64) -> String {
     }
 }
 
-/// A share in percent, without the sign, with the digits that keep a rare thing from looking like nothing.
+/// Formats a fraction as a percentage without the sign. Small values get more digits so that they
+/// do not appear as zero.
 pub fn percent(share: f64) -> String {
     match share * 100.0 {
         0.0 => "0".to_owned(),
@@ -36,7 +37,7 @@ pub fn percent(share: f64) -> String {
     }
 }
 
-/// The share of fresh reads in percent, without the sign. Never rounded up to 100.
+/// Formats the percentage of fresh reads without the sign, never rounding up to 100.
 pub fn fresh_percent(reads: u64, fresh: u64) -> String {
     match fresh as f64 / reads as f64 * 100.0 {
         percent if fresh == reads || percent < 99.9 => format!("{percent:.2}"),
@@ -44,7 +45,7 @@ pub fn fresh_percent(reads: u64, fresh: u64) -> String {
     }
 }
 
-/// Microseconds in the unit and with the digits that one reads.
+/// Formats microseconds in a suitable unit.
 pub fn time(micros: u64) -> String {
     let digits =
         |value: f64| if value < 10.0 { format!("{value:.1}") } else { format!("{value:.0}") };
@@ -56,9 +57,9 @@ pub fn time(micros: u64) -> String {
     }
 }
 
-/// A line of blocks, one for each value, as high as it is against the highest; a gap where nothing is known.
+/// Draws a sparkline with one block per value, scaled to the maximum, and a space for `None`.
 ///
-/// It begins at zero, so that a small change looks small: `▇▇▇▂▇▇`.
+/// The scale starts at zero, so that a small change looks small: `▇▇▇▂▇▇`.
 pub fn sparkline(values: &[Option<f64>]) -> String {
     const BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     let highest = values.iter().flatten().copied().fold(0.0, f64::max);

@@ -1,18 +1,19 @@
-//! A run from the first connection to the report.
+//! Runs a benchmark, from the first connection to the report.
 //!
 //! ```text
 //!   check, connect -> write all keys once -> warm up -> measure -> let the last operations end -> report
 //! ```
 //!
-//! An operation counts if it *began* within the measured time (in an open loop: should have begun), however long it takes; rates are such operations per
-//! second of that time. So neither a stall at the end nor one at the beginning is lost.
+//! An operation is counted if it *started* (in an open loop: was scheduled) within the measurement
+//! window, however long it takes. Rates are those operations per second of the window, so a stall
+//! at either end is not missed.
 
-pub(crate) mod agreement;
 pub(crate) mod alarm;
 pub(crate) mod arrivals;
 pub(crate) mod bucket;
 pub(crate) mod compound;
 pub(crate) mod contexts;
+pub(crate) mod convergence;
 pub(crate) mod distribution;
 pub(crate) mod durability_check;
 pub(crate) mod faults;
@@ -37,7 +38,7 @@ use std::{cell::RefCell, io, mem, path::PathBuf, pin::Pin, rc::Rc, sync::Arc, ti
 
 use atoll_client::{
     Client, ConnectError, Kind, Options, Profile, RequestError,
-    bucket::{Creation, Properties},
+    bucket::{BucketSpec, Properties},
 };
 use atoll_ring::QuorumError;
 use futures_util::future::LocalBoxFuture;
@@ -49,63 +50,65 @@ use tokio::{
 };
 
 use self::{
-    agreement::Heals,
-    bucket::Bucket,
-    faults::{Edge, Fault, Faults},
-    open::Open,
-    operation::SeededRng,
+    bucket::BenchBucket,
+    convergence::ConvergenceMonitor,
+    faults::{BenchFaultPlan, FaultEdge, ScheduledFault},
+    open::OpenLoopRunner,
+    operation::OperationGenerator,
     probe::Prober,
-    progress::Progress,
-    record::Record,
-    settings::{Pace, Run, SettingsError},
-    shared::Load,
+    progress::LoadProgress,
+    record::HistoryWriter,
+    settings::{LoadPace, RunSettings, SettingsError},
+    shared::LoadState,
     stall_detector::{Outcomes, StallDetector},
     typed::Requests,
-    window::Window,
-    worker::Worker,
+    window::MeasurementWindow,
+    worker::LoadWorker,
 };
 use crate::{
-    Cluster, FaultBand, Heard, Machine, Prediction, Report,
-    report::{Measured, machine, nodes},
+    BenchReport, ClusterSummary, FaultBand, HopSamples, MachineInfo, Prediction,
+    report::{RunMeasurements, machine, nodes},
 };
 
-/// Runs a benchmark. When `stop` is done the run ends early, and the report tells what was measured until then.
+/// Runs a benchmark. If `stop` completes, the run ends early and the report covers the time until
+/// then.
 ///
-/// All workers share the calling thread, so a `current_thread` runtime suits best. A line on stderr shows the progress
-/// if that is a terminal.
+/// All workers share the calling thread, so a `current_thread` runtime is best. Progress is shown
+/// on stderr if it is a terminal.
 ///
 /// # Errors
-/// See [`RunError`]. Operations that fail are no error but part of the report.
+/// See [`BenchError`]. Failed operations are not errors; they are counted in the report.
 pub async fn run(
-    run: &Run,
+    run: &RunSettings,
     profile: &Profile,
     stop: impl Future<Output = ()>,
-) -> Result<Report, RunError> {
+) -> Result<BenchReport, BenchError> {
     run_with_faults(run, profile, stop, &[], async |_, _| Ok(())).await
 }
 
-/// The same while things are done to the cluster: `hands` is told the index of a fault and whether it begins or ends, and does
-/// that. If it cannot, the run ends with what it has. Whatever lasts in the end is left to the caller, also after an error.
+/// Runs a benchmark while injecting faults. `injector` is called with the index of a fault to start
+/// or end it. If it fails, the run ends early. The caller must heal any fault that is still active
+/// at the end, even after an error.
 ///
 /// # Errors
-/// See [`RunError`].
+/// See [`BenchError`].
 pub async fn run_with_faults(
-    run: &Run,
+    run: &RunSettings,
     profile: &Profile,
     stop: impl Future<Output = ()>,
-    faults: &[Fault],
-    mut hands: impl AsyncFnMut(usize, Edge) -> Result<(), String>,
-) -> Result<Report, RunError> {
-    run_boxed(run, profile, Box::pin(stop), faults, &mut hands).await
+    faults: &[ScheduledFault],
+    mut injector: impl AsyncFnMut(usize, FaultEdge) -> Result<(), String>,
+) -> Result<BenchReport, BenchError> {
+    run_boxed(run, profile, Box::pin(stop), faults, &mut injector).await
 }
 
 /// The callback of [`run_with_faults`] as a trait object.
 trait FaultInjector {
-    fn inject(&mut self, fault: usize, edge: Edge) -> LocalBoxFuture<'_, Result<(), String>>;
+    fn inject(&mut self, fault: usize, edge: FaultEdge) -> LocalBoxFuture<'_, Result<(), String>>;
 }
 
-impl<F: AsyncFnMut(usize, Edge) -> Result<(), String>> FaultInjector for F {
-    fn inject(&mut self, fault: usize, edge: Edge) -> LocalBoxFuture<'_, Result<(), String>> {
+impl<F: AsyncFnMut(usize, FaultEdge) -> Result<(), String>> FaultInjector for F {
+    fn inject(&mut self, fault: usize, edge: FaultEdge) -> LocalBoxFuture<'_, Result<(), String>> {
         Box::pin(self(fault, edge))
     }
 }
@@ -113,62 +116,63 @@ impl<F: AsyncFnMut(usize, Edge) -> Result<(), String>> FaultInjector for F {
 /// Neither generic nor `async`, so that the load generator is compiled in this crate, which is
 /// optimized, and not in the caller's.
 fn run_boxed<'a>(
-    run: &'a Run,
+    run: &'a RunSettings,
     profile: &'a Profile,
     stop: LocalBoxFuture<'a, ()>,
-    faults: &'a [Fault],
+    faults: &'a [ScheduledFault],
     injector: &'a mut dyn FaultInjector,
-) -> LocalBoxFuture<'a, Result<Report, RunError>> {
+) -> LocalBoxFuture<'a, Result<BenchReport, BenchError>> {
     let inject = async move |fault, edge| injector.inject(fault, edge).await;
     Box::pin(connect_and_run(run, profile, stop, faults, inject))
 }
 
 async fn connect_and_run(
-    run: &Run,
+    run: &RunSettings,
     profile: &Profile,
     stop: impl Future<Output = ()>,
-    faults: &[Fault],
-    hands: impl AsyncFnMut(usize, Edge) -> Result<(), String>,
-) -> Result<Report, RunError> {
+    faults: &[ScheduledFault],
+    injector: impl AsyncFnMut(usize, FaultEdge) -> Result<(), String>,
+) -> Result<BenchReport, BenchError> {
     run.check()?;
-    let faults = Faults { plan: faults, hands };
-    faults.check(run.length, run.aftermath)?;
+    let faults = BenchFaultPlan { plan: faults, injector };
+    faults.check(run.length, run.durability_check)?;
     tokio::pin!(stop);
     let clients = tokio::select! { biased;
-        () = &mut stop => return Err(RunError::Interrupted),
+        () = &mut stop => return Err(BenchError::Interrupted),
         clients = connect(run.connections, profile) => clients?,
     };
     let view = clients[0].view();
-    let ended = in_its_bucket(run, &clients, faults, stop.as_mut()).await;
+    let ended = run_in_bucket(run, &clients, faults, stop.as_mut()).await;
     for client in &clients {
         client.close().await;
     }
     let (run, mut ended) = ended?;
-    let heard = mem::take(&mut ended.heard);
-    let mut report = Report::new(&run, Cluster::of(&view), Machine::this(), ended);
+    let samples = mem::take(&mut ended.hop_samples);
+    let mut report =
+        BenchReport::new(&run, ClusterSummary::from_view(&view), MachineInfo::detect(), ended);
     if !report.configuration.strong && run.requests == Requests::GetPut {
         report.prediction =
-            Prediction::new(&heard, &view, &report.configuration, report.probes.as_ref());
+            Prediction::new(&samples, &view, &report.configuration, report.probes.as_ref());
     }
     Ok(report)
 }
 
-/// Everything between the first connection and the last. Gives the run as it was carried out in its bucket, too.
-async fn in_its_bucket(
-    run: &Run,
+/// Resolves the bucket and runs the load. Also returns the effective settings for that bucket.
+async fn run_in_bucket(
+    run: &RunSettings,
     clients: &[Arc<Client>],
-    faults: Faults<'_, impl AsyncFnMut(usize, Edge) -> Result<(), String>>,
+    faults: BenchFaultPlan<'_, impl AsyncFnMut(usize, FaultEdge) -> Result<(), String>>,
     stop: Pin<&mut impl Future<Output = ()>>,
-) -> Result<(Run, Measured), RunError> {
-    let (bucket, run) = Bucket::find(run, &clients[0]).await?;
+) -> Result<(RunSettings, RunMeasurements), BenchError> {
+    let (bucket, run) = BenchBucket::find(run, &clients[0]).await?;
     let measured = record_and_drive(&run, bucket, clients, faults, stop).await?;
     Ok((run, measured))
 }
 
-/// Why there is no report.
+/// An error that prevents a run from producing a report.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
-    /// The run contradicts itself. Nothing was sent.
+pub enum BenchError {
+    /// The settings are invalid. Nothing was sent.
     #[error(transparent)]
     Settings(#[from] SettingsError),
     /// This cluster cannot meet the quorum settings. Nothing was written.
@@ -178,11 +182,11 @@ pub enum RunError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// A key could not be written before the run. Some keys are written, nothing was measured.
-    #[error("cannot write {key} before the run: {error}")]
+    #[error("cannot preload {key}: {error}")]
     Preload {
-        /// Which key.
+        /// The key.
         key: String,
-        /// Why, the last time it was tried.
+        /// The error of the last attempt.
         error: RequestError,
     },
     /// The accounts could not be read after a run of transfers.
@@ -191,31 +195,31 @@ pub enum RunError {
     /// The bucket of the run cannot be found. Nothing was written.
     #[error(transparent)]
     NoBucket(RequestError),
-    /// A bucket of the benchmark's own cannot be created. Nothing was measured.
+    /// A benchmark bucket cannot be created. Nothing was measured.
     #[error("cannot create the bucket {name}: {error}")]
     Bucket {
-        /// Which bucket.
+        /// The name of the bucket.
         name: &'static str,
-        /// Why.
+        /// The cause.
         error: RequestError,
     },
-    /// The history cannot be written, or not to its end.
+    /// The history file cannot be created or completed.
     #[error("cannot write the history {}: {error}", file.display())]
     History {
-        /// Where.
+        /// The path of the file.
         file: PathBuf,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
-    /// The system has no thread left to keep the time of an open loop. Nothing was measured.
-    #[error("no thread to keep the time: {0}")]
+    /// The timer thread cannot be started. Nothing was measured.
+    #[error("cannot start the timer thread: {0}")]
     NoThread(io::Error),
     /// Stopped before anything was measured.
     #[error("interrupted before anything was measured")]
     Interrupted,
 }
 
-/// The clients that the workers share: each has its own connection to each node.
+/// Connects the clients that the workers share. Each has its own connection to each node.
 pub(crate) async fn connect(
     connections: u32,
     profile: &Profile,
@@ -227,167 +231,177 @@ pub(crate) async fn connect(
     Ok(clients)
 }
 
-/// Makes a bucket of the benchmark's own, unless it is there. It stays.
+/// Creates a benchmark bucket if it does not exist. The bucket is not removed afterward.
 pub(crate) async fn create_bucket(
     client: &Client,
     (name, kind, n): (&'static str, Kind, Option<u8>),
-) -> Result<(), RunError> {
-    let creation = Creation { name: name.into(), kind, n, properties: Properties::default() };
+) -> Result<(), BenchError> {
+    let creation = BucketSpec { name: name.into(), kind, n, properties: Properties::default() };
     let created = client.create_bucket(creation, &Options::default()).await;
-    created.map(drop).map_err(|error| RunError::Bucket { name, error })
+    created.map(drop).map_err(|error| BenchError::Bucket { name, error })
 }
 
-/// Drives the load, and writes its history if that is wanted. A history that cannot be written ends the run.
+/// Runs the load and records its history if requested. A failure to write the history ends the run.
 async fn record_and_drive(
-    run: &Run,
-    bucket: Bucket,
+    run: &RunSettings,
+    bucket: BenchBucket,
     clients: &[Arc<Client>],
-    faults: Faults<'_, impl AsyncFnMut(usize, Edge) -> Result<(), String>>,
+    faults: BenchFaultPlan<'_, impl AsyncFnMut(usize, FaultEdge) -> Result<(), String>>,
     stop: Pin<&mut impl Future<Output = ()>>,
-) -> Result<Measured, RunError> {
+) -> Result<RunMeasurements, BenchError> {
     let Some(file) = &run.history else {
         let driven = drive(run, bucket, clients, None, faults, stop);
         return LocalSet::new().run_until(driven).await;
     };
-    let failed = |error| RunError::History { file: file.clone(), error };
-    let (record, broken) = Record::create(file).map_err(failed)?;
+    let failed = |error| BenchError::History { file: file.clone(), error };
+    let (record, write_error) = HistoryWriter::create(file).map_err(failed)?;
     let record = Rc::new(record);
-    let broken = record::until_broken(broken);
+    let write_error = record::wait_for_error(write_error);
     let driven = drive(run, bucket, clients, Some(record.clone()), faults, stop);
     let local = LocalSet::new();
     let measured = tokio::select! { biased;
-        error = broken => return Err(failed(error)),
+        error = write_error => return Err(failed(error)),
         measured = local.run_until(driven) => measured,
     };
     record.finish().map_err(failed)?;
     measured
 }
 
-/// Everything between the connections and the report. Needs a [`LocalSet`] around it.
+/// Runs the preload, warm-up, measurement and final checks. Must run in a [`LocalSet`].
 async fn drive(
-    run: &Run,
-    bucket: Bucket,
+    run: &RunSettings,
+    bucket: BenchBucket,
     clients: &[Arc<Client>],
-    record: Option<Rc<Record>>,
-    faults: Faults<'_, impl AsyncFnMut(usize, Edge) -> Result<(), String>>,
+    record: Option<Rc<HistoryWriter>>,
+    faults: BenchFaultPlan<'_, impl AsyncFnMut(usize, FaultEdge) -> Result<(), String>>,
     mut stop: Pin<&mut impl Future<Output = ()>>,
-) -> Result<Measured, RunError> {
-    let mut dice = SmallRng::seed_from_u64(run.seed);
-    let load = Rc::new(Load::new(run.clone(), bucket, clients, record.clone(), &mut dice));
+) -> Result<RunMeasurements, BenchError> {
+    let mut rng = SmallRng::seed_from_u64(run.seed);
+    let load = Rc::new(LoadState::new(run.clone(), bucket, clients, record.clone(), &mut rng));
 
-    let began = Instant::now();
+    let started_at = Instant::now();
     let preloads = run.preload && !run.is_without_load();
     if preloads {
         tokio::select! { biased;
-            () = &mut stop => return Err(RunError::Interrupted),
-            written = preload(&load, &mut dice) => written?,
+            () = &mut stop => return Err(BenchError::Interrupted),
+            written = preload(&load, &mut rng) => written?,
         }
     }
-    let preload = preloads.then(|| began.elapsed());
+    let preload = preloads.then(|| started_at.elapsed());
 
-    let zero = Instant::now();
-    let begin = zero + run.warmup;
-    let window = Rc::new(Window::new(begin, run));
-    let mut working = start(&load, zero, &window, &mut dice)?;
+    let load_start = Instant::now();
+    let begin = load_start + run.warmup;
+    let window = Rc::new(MeasurementWindow::new(begin, run));
+    let mut workers = start(&load, load_start, &window, &mut rng)?;
     let prober = (run.probing.as_ref())
-        .map(|probing| Prober::new(&load, probing, &mut dice).map(Rc::new))
+        .map(|probing| Prober::new(&load, probing, &mut rng).map(Rc::new))
         .transpose()
-        .map_err(RunError::NoThread)?;
+        .map_err(BenchError::NoThread)?;
     if let Some(prober) = &prober {
-        working.spawn_local(prober.clone().run(window.clone()));
+        workers.spawn_local(prober.clone().run(window.clone()));
     }
-    let mut progress = Progress::load(run);
+    let mut progress = LoadProgress::load(run);
     progress.warming_up();
     tokio::select! { biased;
-        () = &mut stop => return Err(RunError::Interrupted),
+        () = &mut stop => return Err(BenchError::Interrupted),
         () = sleep_until(begin) => {}
     }
 
-    let ask = |patience| nodes::ask(clients[0].clone(), load.members.clone(), patience);
-    let mut asking = JoinSet::from_iter([ask(nodes::PATIENCE)]);
+    let fetch_statuses =
+        |time_limit| nodes::fetch_statuses(clients[0].clone(), load.members.clone(), time_limit);
+    let mut initial_statuses = JoinSet::from_iter([fetch_statuses(nodes::STATUS_TIMEOUT)]);
     let cpu_before = machine::cpu_time();
-    let (over, is_over) = oneshot::channel();
-    let about = if run.ops.is_some() { run.length.min(COUNTED_LENGTH) } else { run.length };
-    let listening = spawn_local(Heard::during(clients[0].clone(), begin, about, is_over));
+    let (finished_tx, finished_rx) = oneshot::channel();
+    let expected_length =
+        if run.ops.is_some() { run.length.min(ASSUMED_LENGTH) } else { run.length };
+    let hop_collector = spawn_local(HopSamples::collect_during(
+        clients[0].clone(),
+        begin,
+        expected_length,
+        finished_rx,
+    ));
     let mut redraw = interval(progress::REDRAW);
-    let (mut pulse, bands) = (StallDetector::default(), RefCell::default());
-    let heals = Heals::new(load.clone(), window.clone());
-    let Faults { plan, mut hands } = faults;
-    let hands = async |index: usize, edge| {
-        hands(index, edge).await?;
+    let (mut detector, bands) = (StallDetector::default(), RefCell::default());
+    let convergence = ConvergenceMonitor::new(load.clone(), window.clone());
+    let BenchFaultPlan { plan, mut injector } = faults;
+    let injector = async |index: usize, edge| {
+        injector(index, edge).await?;
         match edge {
-            _ if bucket.is_strong => {} // its copies differ at most where no read looks
-            Edge::Begin => heals.begun(index, plan[index].lasts.is_some()),
-            Edge::End => heals.over(index),
+            _ if bucket.is_strong => {} // replica differences are never visible to strong reads
+            FaultEdge::Begin => convergence.on_fault_start(index, plan[index].duration.is_some()),
+            FaultEdge::End => convergence.on_fault_end(index),
         }
         Ok(())
     };
-    let breaking = Faults { plan, hands }.carry_out(begin, &bands, record.as_deref());
-    tokio::pin!(breaking);
+    let injection = BenchFaultPlan { plan, injector }.execute(begin, &bands, record.as_deref());
+    tokio::pin!(injection);
     let ended = loop {
         tokio::select! { biased;
-            () = &mut stop => break Ended::Interrupted,
-            () = sleep_until(window.end.get()) => break Ended::InTime,
-            () = window.closed.notified() => break Ended::InTime,
-            failed = &mut breaking => break Ended::Early(failed),
+            () = &mut stop => break EndReason::Interrupted,
+            () = sleep_until(window.end.get()) => break EndReason::Completed,
+            () = window.closed.notified() => break EndReason::Completed,
+            failed = &mut injection => break EndReason::Early(failed),
             _ = redraw.tick() => {
                 let (now, measure) = (begin.elapsed(), load.measure.borrow());
                 progress.show(now, &measure);
-                let counted = Outcomes::of(&measure, prober.as_deref());
-                pulse.feel(now, counted);
-                let is_broken = bands.borrow().iter().any(|band: &FaultBand| band.to_s.is_none());
-                if !is_broken && pulse.gone_since(now, stall_detector::GIVEN_UP_AFTER, counted).is_some() {
-                    break Ended::Early("nobody answers any more".into());
+                let counted = Outcomes::from_stats(&measure, prober.as_deref());
+                detector.observe(now, counted);
+                let has_active_fault = bands.borrow().iter().any(|band: &FaultBand| band.to_s.is_none());
+                if !has_active_fault && detector.stalled_since(now, stall_detector::ABORT_AFTER, counted).is_some() {
+                    break EndReason::Early("the cluster stopped responding".into());
                 }
             }
         }
     };
     let elapsed = begin.elapsed().min(window.end.get() - begin);
-    let interrupted = matches!(ended, Ended::Interrupted);
+    let interrupted = matches!(ended, EndReason::Interrupted);
     let cpu = machine::cpu_time().zip(cpu_before).map(|(after, before)| after - before);
     window.end.set(Instant::now().min(window.end.get()));
-    let patience = if interrupted { INTERRUPTED_PATIENCE } else { nodes::PATIENCE };
-    drop(over);
-    let (nodes_after, (), heard) =
-        tokio::join!(ask(patience), finish(working, interrupted), listening);
-    let nodes_before =
-        asking.join_next().await.expect("it was asked").expect("asking does not panic");
+    let time_limit = if interrupted { INTERRUPT_GRACE } else { nodes::STATUS_TIMEOUT };
+    drop(finished_tx);
+    let (nodes_after, (), samples) =
+        tokio::join!(fetch_statuses(time_limit), finish(workers, interrupted), hop_collector);
+    let nodes_before = initial_statuses
+        .join_next()
+        .await
+        .expect("the task was spawned")
+        .expect("the status task does not panic");
     drop(progress);
 
     let mut faults = bands.take();
-    for (band, agreement) in faults.iter_mut().zip(heals.found().await) {
+    for (band, agreement) in faults.iter_mut().zip(convergence.results().await) {
         band.agreement = agreement;
     }
-    let aftermath = match run.aftermath && !interrupted {
+    let durability = match run.durability_check && !interrupted {
         true => tokio::select! { biased;
             () = &mut stop => None,
-            found = durability_check::look(&load) => Some(found),
+            found = durability_check::run(&load) => Some(found),
         },
         false => None,
     };
     let transfers = match run.requests {
         Requests::Transfers { .. } if !interrupted => tokio::select! { biased;
-            () = &mut stop => return Err(RunError::Interrupted),
+            () = &mut stop => return Err(BenchError::Interrupted),
             verified = transfers::verify(&load) => Some(verified?),
         },
         _ => None,
     };
-    let measure = load.measure.replace(measure::Measure::new());
-    let counted = Outcomes::of(&measure, prober.as_deref());
-    pulse.feel(elapsed, counted);
+    let measure = load.measure.replace(measure::LoadStats::new());
+    let counted = Outcomes::from_stats(&measure, prober.as_deref());
+    detector.observe(elapsed, counted);
     let history = load.history.borrow();
-    let keys_inserted = load.keys.borrow().begun() - run.keys;
-    Ok(Measured {
+    let keys_inserted = load.keys.borrow().allocated() - run.keys;
+    Ok(RunMeasurements {
         bucket,
         keys_inserted,
         interrupted,
         ended_early: match ended {
-            Ended::InTime | Ended::Interrupted => None,
-            Ended::Early(why) => Some(why),
+            EndReason::Completed | EndReason::Interrupted => None,
+            EndReason::Early(reason) => Some(reason),
         },
-        silent_since: pulse.gone_since(
+        stalled_since: detector.stalled_since(
             elapsed,
-            stall_detector::TOLD_AFTER.min(elapsed / 4),
+            stall_detector::REPORT_AFTER.min(elapsed / 4),
             counted,
         ),
         faults,
@@ -398,75 +412,78 @@ async fn drive(
         window: history.window(),
         overflowed: history.overflowed(),
         measure,
-        probes: prober.map(|prober| prober.found()),
-        heard: heard.unwrap_or_default(),
-        aftermath,
+        probes: prober.map(|prober| prober.results()),
+        hop_samples: samples.unwrap_or_default(),
+        durability_check: durability,
         transfers,
     })
 }
 
-/// How the measured time came to its end.
-enum Ended {
-    InTime,
+/// The reason why the measurement ended.
+enum EndReason {
+    Completed,
     Interrupted,
-    /// There was nothing more to measure, and why.
+    /// The run could not continue, for the given reason.
     Early(String),
 }
 
-/// Writes every key once. The first failure ends it, and the other workers with it.
-async fn preload(load: &Rc<Load>, dice: &mut SmallRng) -> Result<(), RunError> {
-    let progress = Rc::new(Progress::preload(load.run.keys));
+/// Writes every key once. The first failure stops all workers.
+async fn preload(load: &Rc<LoadState>, rng: &mut SmallRng) -> Result<(), BenchError> {
+    let progress = Rc::new(LoadProgress::preload(load.run.keys));
     let mut writing = JoinSet::new();
-    for chance in chances(&load.run, dice) {
+    for session_rng in new_session_rngs(&load.run, rng) {
         let progress = progress.clone();
-        let worker = Worker::new(load.clone());
-        writing.spawn_local(worker.preload(chance, move || progress.key_written()));
+        let worker = LoadWorker::new(load.clone());
+        writing.spawn_local(worker.preload(session_rng, move || progress.key_written()));
     }
     while let Some(ended) = writing.join_next().await {
         let written = ended.expect("workers do not panic");
-        written.map_err(|(key, error)| RunError::Preload { key, error })?;
+        written.map_err(|(key, error)| BenchError::Preload { key, error })?;
     }
     Ok(())
 }
 
-/// Lets the load loose. It ends with the window, and with what is returned.
+/// Starts the load. It stops when the window closes or the returned tasks are dropped.
 fn start(
-    load: &Rc<Load>,
-    zero: Instant,
-    window: &Rc<Window>,
-    dice: &mut SmallRng,
-) -> Result<JoinSet<()>, RunError> {
-    let mut working = JoinSet::new();
+    load: &Rc<LoadState>,
+    load_start: Instant,
+    window: &Rc<MeasurementWindow>,
+    rng: &mut SmallRng,
+) -> Result<JoinSet<()>, BenchError> {
+    let mut workers = JoinSet::new();
     if load.run.is_without_load() {
-        return Ok(working);
+        return Ok(workers);
     }
-    let chances = chances(&load.run, dice);
+    let session_rngs = new_session_rngs(&load.run, rng);
     match load.run.pace {
-        Pace::Closed(_) => {
-            for chance in chances {
-                working.spawn_local(Worker::new(load.clone()).work(chance, window.clone()));
+        LoadPace::Closed(_) => {
+            for session_rng in session_rngs {
+                workers
+                    .spawn_local(LoadWorker::new(load.clone()).work(session_rng, window.clone()));
             }
         }
-        Pace::Open(settings) => {
-            let open = Open::new(load, settings, chances, dice).map_err(RunError::NoThread)?;
-            working.spawn_local(open.run(zero, window.clone()));
+        LoadPace::Open(settings) => {
+            let open = OpenLoopRunner::new(load, settings, session_rngs, rng)
+                .map_err(BenchError::NoThread)?;
+            workers.spawn_local(open.run(load_start, window.clone()));
         }
     }
-    Ok(working)
+    Ok(workers)
 }
 
-fn chances(run: &Run, dice: &mut SmallRng) -> Vec<SeededRng> {
-    (0..run.sessions()).map(|session| SeededRng::new(session, dice)).collect()
+fn new_session_rngs(run: &RunSettings, rng: &mut SmallRng) -> Vec<OperationGenerator> {
+    (0..run.sessions()).map(|session| OperationGenerator::new(session, rng)).collect()
 }
 
-/// Lets the operations under way end; each has its timeout. Somebody who interrupts does not want to wait for that, so
-/// then those that are slow are dropped and not counted.
-async fn finish(working: JoinSet<()>, interrupted: bool) {
-    let patience = if interrupted { INTERRUPTED_PATIENCE } else { Duration::MAX };
-    let _ = timeout(patience, working.join_all()).await;
+/// Waits for the operations in flight, each of which has its own timeout. After an interrupt, slow
+/// ones are dropped and not counted.
+async fn finish(workers: JoinSet<()>, interrupted: bool) {
+    let time_limit = if interrupted { INTERRUPT_GRACE } else { Duration::MAX };
+    let _ = timeout(time_limit, workers.join_all()).await;
 }
 
-/// How long a run is taken to be whose operations are counted: as a guess, to ask the nodes now and then.
-const COUNTED_LENGTH: Duration = Duration::from_secs(60);
+/// The assumed duration of a run that is limited by operation count, used to schedule latency
+/// polls.
+const ASSUMED_LENGTH: Duration = Duration::from_secs(60);
 
-const INTERRUPTED_PATIENCE: Duration = Duration::from_millis(500);
+const INTERRUPT_GRACE: Duration = Duration::from_millis(500);

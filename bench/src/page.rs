@@ -1,19 +1,17 @@
-//! A report as a page: one file that needs nothing else, to look at, to print, and to show to others.
+//! Renders a report as one self-contained HTML file, for viewing, printing and sharing.
 //!
-//! ```text
-//!   page           ../page.rs       renders a Summary and adds the figures
-//!   figures        fresh.rs         P(fresh | t), measured and predicted
-//!                  percentiles.rs   latency by percentile
-//!                  behind.rs        how many versions stale reads were behind
-//!                  time_line.rs     how the run went, with what was done to the cluster
-//!                  sweep.rs         latency against freshness, for each setting of a sweep
-//!   Figure         figure.rs        title, legend, drawings for wide and narrow, numbers
-//!   Axis, Drawing  axis.rs, drawing.rs, html.rs
-//!   style          figure.css for figures; style.css for the rest
-//! ```
+//! - This file renders the [`ReportSummary`] and adds the charts.
+//! - `fresh`: P(fresh | t), measured and predicted.
+//! - `percentiles`: latency by percentile.
+//! - `behind`: the number of versions that stale reads missed.
+//! - `time_line`: results over time, with the injected faults.
+//! - `sweep`: latency against freshness for each setting of a sweep.
+//! - `figure`: a chart with its title, legend, wide and narrow drawings, and data table.
+//! - `axis`, `drawing` and `html`: rendering helpers.
+//! - `figure.css` styles the charts, and `style.css` the rest.
 //!
-//! There is no script in it and nothing is fetched: it works from a disk, in a mail and in ten years. Everything here is pure: the
-//! same report makes the same page, byte by byte.
+//! The page has no scripts and loads no external resources, so it works offline and as an email
+//! attachment. Rendering is deterministic: the same report always gives the same bytes.
 
 mod axis;
 mod behind;
@@ -26,39 +24,39 @@ mod sweep;
 mod time_line;
 
 use self::{
-    figure::Figure,
+    figure::PageFigure,
     html::{Escaped, Html},
 };
-use crate::{Block, Report, Summary, SweepReport};
+use crate::{BenchReport, ReportSummary, SummaryBlock, SweepReport};
 
 const STYLE: &str = concat!(include_str!("page/figure.css"), include_str!("page/style.css"));
 
 /// Renders a run as an HTML page. Its size is bounded, however long the run was.
-pub fn page(report: &Report) -> String {
+pub fn page(report: &BenchReport) -> String {
     let behind = behind::figure(report);
-    let figures = [
+    let charts = [
         fresh::figure(report),
         percentiles::figure(report, behind.is_some()),
         behind,
         time_line::figure(report),
     ];
     let footer = format!("atoll {} · {}", report.version, report.schema);
-    render(&Summary::of_run(report), &figures, report.command.as_deref(), &footer)
+    render(&ReportSummary::from_run(report), &charts, report.command.as_deref(), &footer)
 }
 
 /// Renders a sweep as an HTML page.
 pub fn sweep_page(report: &SweepReport) -> String {
     let footer = format!("atoll {} · {}", report.version, report.schema);
-    render(&Summary::of_sweep(report), &[sweep::figure(report)], None, &footer)
+    render(&ReportSummary::from_sweep(report), &[sweep::figure(report)], None, &footer)
 }
 
 fn render(
-    summary: &Summary,
-    figures: &[Option<Figure>],
+    summary: &ReportSummary,
+    charts: &[Option<PageFigure>],
     command: Option<&str>,
     footer: &str,
 ) -> String {
-    let Summary { headline, key_figures, settings, warnings, sections } = summary;
+    let ReportSummary { headline, key_metrics, settings, warnings, sections } = summary;
     let (headline, subject) = (Escaped(headline), Escaped(&settings[0]));
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
@@ -66,7 +64,7 @@ fn render(
          <title>{headline}: atoll bench</title>\n<style>\n{STYLE}</style></head>\n<body>\n\
          <header><p class=\"kicker\">atoll bench <span>{subject}</span></p><h1>{headline}</h1>\n<dl>"
     );
-    for (label, value) in key_figures {
+    for (label, value) in key_metrics {
         page += &format!("<div><dt>{label}</dt><dd>{}</dd></div>", Escaped(value));
     }
     page += "</dl>\n";
@@ -76,14 +74,16 @@ fn render(
         page += "</ul>\n";
     }
     page += "</header>\n<main>\n";
-    page.extend(figures.iter().flatten().map(Figure::to_string));
-    let settings = ("Settings", settings.iter().cloned().map(Block::Text).collect());
+    page.extend(charts.iter().flatten().map(PageFigure::to_string));
+    let settings = ("Settings", settings.iter().cloned().map(SummaryBlock::Text).collect());
     for (title, blocks) in sections.iter().chain([&settings]) {
         page += &format!("<section><h2>{title}</h2>");
         page.extend(blocks.iter().filter_map(|block| match block {
-            Block::Text(text) => Some(format!("<p>{}</p>\n", Escaped(text))),
-            Block::Table(table) | Block::Details(table) => Some(Html(table).to_string()),
-            Block::TextChart(_) => None,
+            SummaryBlock::Text(text) => Some(format!("<p>{}</p>\n", Escaped(text))),
+            SummaryBlock::SummaryTable(table) | SummaryBlock::Details(table) => {
+                Some(Html(table).to_string())
+            }
+            SummaryBlock::TextChart(_) => None,
         }));
         page += "</section>\n";
     }

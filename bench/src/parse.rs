@@ -4,17 +4,17 @@ use std::str::FromStr;
 
 use crate::Distribution;
 
-/// A number of things: `5000`, `100k`, `1M`.
+/// Parses a count: `5000`, `100k` or `1M`.
 pub fn count(text: &str) -> Result<u32, String> {
     scaled(text, &[("k", 1000), ("M", 1_000_000)])
 }
 
-/// A number of bytes: `1024`, `64KiB`, `1MiB`.
+/// Parses a size in bytes: `1024`, `64KiB` or `1MiB`.
 pub fn bytes(text: &str) -> Result<usize, String> {
     scaled(text, &[("KiB", 1 << 10), ("MiB", 1 << 20)])
 }
 
-/// How large values are: all alike, or from one size to another.
+/// A fixed value size or a range of sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sizes {
     /// The size, or the smallest.
@@ -23,7 +23,7 @@ pub struct Sizes {
     pub max: Option<usize>,
 }
 
-/// `1024`, `100..4KiB`.
+/// Parses a size or a range of sizes: `1024` or `100..4KiB`.
 pub fn sizes(text: &str) -> Result<Sizes, String> {
     Ok(match text.split_once("..") {
         None => Sizes { min: bytes(text)?, max: None },
@@ -37,18 +37,18 @@ fn scaled<T: TryFrom<u64>>(text: &str, units: &[(&str, u64)]) -> Result<T, Strin
     let number = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(scale));
     number.and_then(|number| T::try_from(number).ok()).ok_or_else(|| {
         let units: Vec<&str> = units.iter().map(|(unit, _)| *unit).collect();
-        format!("a whole number, if you like with {}", units.join(" or "))
+        format!("expected an integer with an optional suffix {}", units.join(" or "))
     })
 }
 
-/// Shares of operations, 0 to 1. What is left are updates.
+/// The fraction of each type of operation, from 0 to 1. The remainder are updates.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Mix {
     /// Reads.
     pub read: f64,
     /// Writes of new keys.
     pub insert: f64,
-    /// Reads, each with a write of what was read.
+    /// Read-modify-writes.
     pub rmw: f64,
 }
 
@@ -58,28 +58,35 @@ impl FromStr for Mix {
     fn from_str(text: &str) -> Result<Mix, String> {
         let (mut mix, mut update) = (Mix { read: 0.0, insert: 0.0, rmw: 0.0 }, 0.0);
         for part in text.split(',') {
-            let (deed, percent) = part.split_once('=').unwrap_or((part, ""));
-            let share = match deed.trim() {
+            let (operation, percent) = part.split_once('=').unwrap_or((part, ""));
+            let share = match operation.trim() {
                 "read" => &mut mix.read,
                 "update" => &mut update,
                 "insert" => &mut mix.insert,
                 "rmw" => &mut mix.rmw,
-                other => return Err(format!("{other:?} is none of read, update, insert and rmw")),
+                other => {
+                    return Err(format!(
+                        "unknown operation {other:?}; expected read, update, insert or rmw"
+                    ));
+                }
             };
             let number = percent.trim().trim_end_matches('%').parse::<f64>();
             let number = number.ok().filter(|number| (0.0..=100.0).contains(number));
-            *share += number.ok_or_else(|| format!("{part:?}: how many percent? {deed}=20"))?;
+            *share += number.ok_or_else(|| {
+                format!("invalid percentage in {part:?}; expected 0 to 100, e.g. {operation}=20")
+            })?;
         }
         let sum = mix.read + update + mix.insert + mix.rmw;
         if (sum - 100.0).abs() > 0.001 {
-            return Err(format!("all parts together must be 100 %, these are {sum}"));
+            return Err(format!("the percentages must add up to 100, but add up to {sum}"));
         }
         let share = |percent: f64| percent / 100.0;
         Ok(Mix { read: share(mix.read), insert: share(mix.insert), rmw: share(mix.rmw) })
     }
 }
 
-/// How keys are drawn. Without numbers a hotspot is a fifth of the keys, which get four fifths of the operations, as in YCSB.
+/// Parses a key distribution. A plain `hotspot` sends 80 % of the operations to 20 % of the keys,
+/// as in YCSB.
 pub fn distribution(text: &str) -> Result<Distribution, String> {
     match text {
         "uniform" => Ok(Distribution::Uniform),
@@ -95,9 +102,11 @@ pub fn distribution(text: &str) -> Result<Distribution, String> {
                 Some((ops_percent, keys_percent)) => {
                     Ok(Distribution::Hotspot { ops_percent, keys_percent })
                 }
-                None => Err("uniform, zipf, scrambled, latest, or hotspot:80/20 for 80 % of the \
-                             operations on 20 % of the keys"
-                    .into()),
+                None => {
+                    Err("expected uniform, zipf, scrambled, latest, or hotspot:80/20 for 80 % \
+                         of the operations on 20 % of the keys"
+                        .into())
+                }
             }
         }
     }

@@ -1,7 +1,7 @@
-//! The document that a run leaves behind.
+//! The report of a benchmark run.
 //!
-//! It is plain data and everything in it is named with its unit. Programs read it as JSON under the schema [`SCHEMA`];
-//! fields may be added under that name, and none is removed or changes its meaning.
+//! It is plain data, and field names include their unit. Programs read it as JSON with the schema
+//! [`SCHEMA`]. Within one schema version, fields may be added but are never removed or redefined.
 
 pub(crate) mod configuration;
 pub(crate) mod conflicts;
@@ -26,218 +26,223 @@ use serde::{Deserialize, Serialize};
 use self::{
     configuration::Configuration,
     conflicts::Conflicts,
-    durability_check::Aftermath,
+    durability_check::DurabilityCheckResult,
     fresh::{Prediction, Probes},
     latencies::Latencies,
-    machine::Machine,
-    nodes::{Answers, Nodes},
-    schedule::Schedule,
-    time_line::{FaultBand, Second},
+    machine::MachineInfo,
+    nodes::{NodesUsage, StatusSamples},
+    schedule::ScheduleStats,
+    time_line::{FaultBand, TimelineRow},
 };
 use crate::{
-    FreshAfter, Heard, Pace, Requests, Run, Transfers, Violations,
+    FreshAfter, HopSamples, LoadPace, Requests, RunSettings, Transfers, Violations,
     load::{
-        bucket::Bucket,
-        measure::{Measure, Timed},
-        time_line::TimeLine,
+        bucket::BenchBucket,
+        measure::{LoadStats, OperationStats},
+        time_line::TimelineRecorder,
     },
     staleness::session,
 };
 
-/// Name and version of the document's form.
+/// The schema name and version of a report.
 pub const SCHEMA: &str = "atoll.bench/v1";
 
-/// What came of a run.
+/// The results of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Report {
+pub struct BenchReport {
     /// [`SCHEMA`].
     pub schema: String,
     /// The version of the load generator.
     pub version: String,
-    /// Whether somebody stopped it before its time.
+    /// True if the user interrupted the run.
     pub interrupted: bool,
-    /// Why it ended before its time although nobody stopped it; `None` if it did not.
+    /// The reason why the run ended early without being interrupted, if it did.
     pub ended_early: Option<String>,
-    /// Since when nothing had succeeded any more when it ended, in seconds of the measured time: the cluster died in the midst of
-    /// the run, and all rates are averages with the silence. `None` if it lived.
-    pub silent_since_s: Option<f64>,
-    /// When it began, in seconds since 1970; `None` if nobody noted it.
-    pub began_unix_s: Option<u64>,
-    /// The command that runs it again; `None` if it was no command.
+    /// The time, in measured seconds, after which no operation succeeded because the cluster
+    /// failed. All rates are averaged over the entire run, including that period. `None` if there
+    /// was no such stall.
+    pub stalled_since_s: Option<f64>,
+    /// The start time in seconds since 1970, if it was recorded.
+    pub started_unix_s: Option<u64>,
+    /// The command that repeats the run, if it was started from the command line.
     pub command: Option<String>,
-    /// What was asked for, defaults filled in.
+    /// The settings, with defaults filled in.
     pub configuration: Configuration,
-    /// Who was asked.
-    pub cluster: Cluster,
-    /// What the load generator ran on.
-    pub machine: Machine,
-    /// The writing of all keys before the run, if there was one.
+    /// The cluster under test.
+    pub cluster: ClusterSummary,
+    /// The machine of the load generator.
+    pub machine: MachineInfo,
+    /// The preload of all keys, if there was one.
     pub preload: Option<Preload>,
-    /// How long was measured.
+    /// The duration of the measurement.
     pub seconds: f64,
     /// Successful reads and writes per second.
     pub ops_per_s: f64,
-    /// How well an open loop kept its plan; `None` in a closed loop, which has none.
-    pub schedule: Option<Schedule>,
-    /// All reads, but those that a writer makes to learn a context.
+    /// The schedule adherence of an open loop. `None` for a closed loop.
+    pub schedule: Option<ScheduleStats>,
+    /// All reads, except those that a writer makes to obtain a context.
     pub reads: Operations,
-    /// All writes. The time to read a context first is not in the latency of a closed loop, and never in `service_ms`.
+    /// All writes. The time to read a context first is not in the latency of a closed loop, and
+    /// never in `service_ms`.
     pub writes: Operations,
-    /// Read-modify-writes, from the beginning of the read to the end of the write; `None` if none were asked for. Their reads
-    /// and writes are counted above, too, so each is two operations there and one in the rate of an open loop.
+    /// Read-modify-writes, timed from the start of the read to the end of the write. `None` if the
+    /// workload has none. Their reads and writes are also counted above, so each is two operations
+    /// there and one arrival in an open loop.
     pub read_modify_writes: Option<Operations>,
-    /// Keys that were written for the first time in the midst of the run, its warm-up included.
+    /// Keys inserted during the run, including the warm-up.
     pub keys_inserted: u32,
     /// Reads that found no value.
     pub reads_missing: u64,
     /// Reads by the node that coordinated them.
     pub reads_by_coordinator: BTreeMap<String, u64>,
-    /// Reads that writers made to learn a context.
+    /// Reads that writers made to obtain a context.
     pub context_reads: u64,
-    /// Failed writes by what they have left behind: "not applied", "applied on some", "unknown".
-    pub failed_writes_left: BTreeMap<String, u64>,
-    /// Reads judged by what had been acknowledged before they began.
+    /// Failed writes by their effect: "not applied", "applied on some" or "unknown".
+    pub failed_write_effects: BTreeMap<String, u64>,
+    /// Reads checked against the writes acknowledged before they started.
     pub staleness: Staleness,
-    /// What clients would have met that counted on their own past.
+    /// Violations of session guarantees.
     pub sessions: Sessions,
     /// Values that were written concurrently.
     pub siblings: Siblings,
-    /// How often requests were in each other's way; `None`, and left out, if the bucket is not strong.
+    /// Contention statistics. Omitted if the bucket is not strong.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<Conflicts>,
     /// The checks of the transfers workload; omitted for other workloads and interrupted runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfers: Option<Transfers>,
-    /// Reads at chosen times after a write; `None` if none were asked for.
+    /// Reads at fixed delays after a write. `None` if probing was disabled.
     pub probes: Option<Probes>,
-    /// Whether anything was lost; `None` if nobody looked.
-    pub aftermath: Option<Aftermath>,
-    /// What a model expected; `None` if it had nothing to go by.
+    /// The check for lost writes after the run. `None` if it was not performed.
+    pub durability_check: Option<DurabilityCheckResult>,
+    /// The model's prediction. `None` if no latency data was available.
     pub prediction: Option<Prediction>,
-    /// Second by second.
-    pub time_line: Vec<Second>,
-    /// What was done to the cluster meanwhile.
+    /// The results per second.
+    pub time_line: Vec<TimelineRow>,
+    /// The faults injected during the run.
     pub faults: Vec<FaultBand>,
-    /// What the load cost the nodes.
-    pub nodes: Nodes,
-    /// What the measuring itself cost.
+    /// The resource usage of the nodes.
+    pub nodes: NodesUsage,
+    /// The resource usage of the load generator.
     pub load_generator: LoadGenerator,
 }
 
 /// The cluster as the load generator saw it at the start.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Cluster {
+pub struct ClusterSummary {
     /// Its id.
     pub id: String,
     /// Epoch of its view.
     pub epoch: u64,
-    /// Members.
+    /// The number of members.
     pub nodes: usize,
-    /// Copies of each key in the default bucket.
+    /// The replication factor of the default bucket.
     pub replicas: u8,
 }
 
-/// The writing of all keys before the run.
+/// The preload, which writes all keys before the run.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Preload {
-    /// How many.
+    /// The number of keys.
     pub keys: u32,
-    /// How long it took, a read and a write per key.
+    /// The duration, with one read and one write per key.
     pub seconds: f64,
 }
 
-/// Reads or writes.
+/// The results for one type of operation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Operations {
-    /// That succeeded.
+    /// The number of successful operations.
     pub count: u64,
-    /// Of those, per second.
+    /// Successful operations per second.
     pub per_s: f64,
-    /// That failed.
+    /// The number of failed operations.
     pub failed: u64,
-    /// Failed ones by the kind of error.
+    /// Failed operations by error type.
     pub errors: BTreeMap<String, u64>,
-    /// How long the users of the successful ones waited; `None` if there were none. In a closed loop from the sending, in
-    /// an open loop from the moment that was planned.
+    /// The latency of successful operations, or `None` if there were none. It is measured from the
+    /// send time in a closed loop, and from the scheduled time in an open loop.
     pub latency_ms: Option<Latency>,
-    /// Open loop: how long the requests themselves took, from their sending. `None` in a closed loop, where
-    /// `latency_ms` is that.
+    /// The service time in an open loop, measured from the actual send time. `None` in a closed
+    /// loop, where it equals `latency_ms`.
     pub service_ms: Option<Latency>,
-    /// All of the latencies behind `latency_ms`, to be merged with those of other runs.
+    /// The full histogram behind `latency_ms`, for merging with other runs.
     pub latencies_us: Latencies,
-    /// Of the successful ones, those whose user waited longer than two minutes: all figures above have them as two minutes.
+    /// Successful operations that took longer than two minutes. They are recorded as two minutes.
     pub beyond_scale: u64,
 }
 
-/// Milliseconds, from an HDR histogram of three digits.
+/// Latency percentiles in milliseconds, from an HDR histogram with three significant digits.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
-    /// Half are faster.
+    /// The median.
     pub p50: f64,
-    /// 90 % are.
+    /// The 90th percentile.
     pub p90: f64,
-    /// 99 % are.
+    /// The 99th percentile.
     pub p99: f64,
-    /// 99.9 % are.
+    /// The 99.9th percentile.
     pub p99_9: f64,
-    /// The slowest.
+    /// The maximum.
     pub max: f64,
     /// The mean.
     pub mean: f64,
 }
 
-/// How many reads missed what had been acknowledged before they began.
+/// Statistics on reads that missed a write acknowledged before they started.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Staleness {
-    /// Reads of keys with an acknowledged write, whose answer could be judged.
-    pub judged: u64,
-    /// Of those, reads whose context did not cover every acknowledged write.
+    /// Reads that could be checked: the key had an acknowledged write and the response had a
+    /// context.
+    pub checked: u64,
+    /// Checked reads whose context did not cover every acknowledged write.
     pub stale: u64,
-    /// `stale / judged`; `None` if nothing was judged.
+    /// `stale / checked`, or `None` if no read was checked.
     pub share: Option<f64>,
-    /// Acknowledged writes that a stale read missed, on average.
+    /// The mean number of acknowledged writes that a stale read missed.
     pub behind_mean: Option<f64>,
-    /// The most.
+    /// The maximum number of acknowledged writes that a stale read missed.
     pub behind_max: u32,
     /// Stale reads by how many acknowledged writes they missed.
     pub behind: BTreeMap<u32, u64>,
-    /// Replaced writes that were remembered per key.
+    /// The number of superseded writes tracked per key.
     pub remembered: usize,
-    /// Whether some read missed so many that there may be more: then the figures of `behind` mean "at least".
+    /// True if a read missed all tracked writes. The `behind` values are then lower bounds.
     pub behind_at_least: bool,
-    /// Whether every current write was remembered, so that `stale` is exact.
+    /// True if every current write was tracked, so that `stale` is exact.
     pub exact: bool,
-    /// The judged reads by the time from the newest acknowledgement of their key to their sending, on a grid of
-    /// [`BUCKETS_PER_DECADE`](crate::BUCKETS_PER_DECADE) buckets per decade; empty buckets are left out.
+    /// Checked reads by the time from their key's latest acknowledgment to their send time, with
+    /// [`BUCKETS_PER_DECADE`](crate::BUCKETS_PER_DECADE) buckets per decade. Empty buckets are
+    /// omitted.
     pub by_time_since_ack: Vec<FreshAfter>,
-    /// For how long what the stale reads showed had been out of date: from the acknowledgement of the oldest write that
-    /// one missed to its sending. `None` if none was stale.
+    /// The staleness of stale reads: the time from the acknowledgment of the oldest missed write to
+    /// the read's send time. `None` if no read was stale.
     pub out_of_date_ms: Option<Latency>,
     /// Acknowledged writes that some read missed.
     pub writes_missed: u64,
-    /// Their inconsistency windows: from the acknowledgement to the sending of the last read that missed the write. `None`
-    /// if none was missed.
+    /// Their inconsistency windows: from the acknowledgement to the sending of the last read that
+    /// missed the write. `None` if none was missed.
     pub window_ms: Option<Latency>,
-    /// Reads of keys on which nothing had been acknowledged in this run.
+    /// Reads of keys with no acknowledged write in this run.
     pub unwritten: u64,
-    /// Reads that came back without a context, because the key has too long a history.
-    pub unjudged: u64,
+    /// Reads that returned no context because the key's history is too long.
+    pub unchecked: u64,
 }
 
-/// Guarantees to single clients, of which the cluster promises none by default.
+/// Checks of session guarantees. The cluster provides none of them by default.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Sessions {
-    /// Clients with a past of their own.
+    /// The number of sessions.
     pub count: u32,
-    /// Keys that each of them remembers, for writes and for reads each.
+    /// The number of keys that each session tracks, separately for reads and for writes.
     pub keys_remembered: usize,
-    /// Reads of keys that the same session had written: does the context cover its last acknowledged write?
+    /// Checks that a read covers the session's last acknowledged write of the key.
     pub read_your_writes: Violations,
-    /// Reads of keys that the same session had read: does the context cover the values that it was shown?
+    /// Checks that a read covers the values that the session read before.
     pub monotonic_reads: Violations,
-    /// Writes of keys that the same session had written: does the new write replace the last one, or stand beside it?
+    /// Checks that a write supersedes the session's previous write instead of becoming its sibling.
     pub monotonic_writes: Violations,
-    /// Writes of keys that the same session had read: does the write replace what the session was shown?
+    /// Checks that a write supersedes the values that the session has read.
     pub writes_follow_reads: Violations,
 }
 
@@ -246,87 +251,88 @@ pub struct Sessions {
 pub struct Siblings {
     /// Reads that returned more than one value.
     pub reads: u64,
-    /// Values of a read that found any, on average.
+    /// The mean number of values per non-empty read.
     pub values_mean: Option<f64>,
-    /// The most.
+    /// The maximum number of values in one read.
     pub values_max: u64,
-    /// Reads that found any by how many they found.
+    /// Non-empty reads by the number of values returned.
     pub reads_by_values: BTreeMap<u64, u64>,
 }
 
-/// What the measuring itself cost.
+/// The resource usage of the load generator.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LoadGenerator {
-    /// Cores in use, on average; `None` where the system does not tell.
+    /// The mean number of cores in use, if the system reports it.
     pub cpu_cores: Option<f64>,
-    /// Its own CPU time for one successful operation, in microseconds; `None` where the system does not tell.
+    /// CPU time per successful operation in microseconds, if the system reports it.
     pub cpu_us_per_op: Option<f64>,
-    /// Whether it had no time to spare: then the cluster may be faster than the figures.
+    /// True if the load generator was CPU-bound, so that the cluster may be faster than measured.
     pub saturated: Option<bool>,
-    /// That in one sentence, if it had not.
-    pub judgement: Option<String>,
+    /// A warning message if it was saturated.
+    pub warning: Option<String>,
 }
 
-/// What [`run`](crate::run) has in its hands at the end.
-pub(crate) struct Measured {
-    pub bucket: Bucket,
+/// The raw results that [`run`](crate::run) has collected at the end.
+pub(crate) struct RunMeasurements {
+    pub bucket: BenchBucket,
     pub interrupted: bool,
     pub ended_early: Option<String>,
-    pub silent_since: Option<Duration>,
+    pub stalled_since: Option<Duration>,
     pub faults: Vec<FaultBand>,
     pub preload: Option<Duration>,
     pub elapsed: Duration,
     pub cpu: Option<f64>,
     /// The nodes' counters when the measured time began and when it ended.
-    pub nodes: [Answers; 2],
+    pub nodes: [StatusSamples; 2],
     pub window: usize,
     pub overflowed: u64,
     pub keys_inserted: u32,
-    pub measure: Measure,
+    pub measure: LoadStats,
     pub probes: Option<Probes>,
-    /// What the nodes told of their latencies meanwhile.
-    pub heard: Heard,
-    pub aftermath: Option<Aftermath>,
+    /// The hop latencies that the nodes measured during the run.
+    pub hop_samples: HopSamples,
+    pub durability_check: Option<DurabilityCheckResult>,
     pub transfers: Option<Transfers>,
 }
 
-/// Of the one core that the load generator can use. Above it the answers wait for us and not we for them.
+/// The utilization of its single core above which the load generator is the bottleneck.
 const SATURATED_ABOVE: f64 = 0.9;
 
-impl Report {
+impl BenchReport {
     pub(crate) fn new(
-        run: &Run,
-        cluster: Cluster,
-        machine: Machine,
-        mut ended: Measured,
-    ) -> Report {
+        run: &RunSettings,
+        cluster: ClusterSummary,
+        machine: MachineInfo,
+        mut ended: RunMeasurements,
+    ) -> BenchReport {
         let seconds = ended.elapsed.as_secs_f64();
-        let time_line = mem::replace(&mut ended.measure.time_line, TimeLine::new());
+        let time_line = mem::replace(&mut ended.measure.time_line, TimelineRecorder::new());
         let measure = &ended.measure;
-        let open = matches!(run.pace, Pace::Open(_));
+        let open = matches!(run.pace, LoadPace::Open(_));
         let reads = Operations::new(&measure.reads, seconds, open);
         let writes = Operations::new(&measure.writes, seconds, open);
         let ops_per_s = rate(reads.count + writes.count, seconds);
         let [nodes_before, nodes_after] = &ended.nodes;
-        Report {
+        BenchReport {
             schema: SCHEMA.into(),
             version: env!("CARGO_PKG_VERSION").into(),
             interrupted: ended.interrupted,
             ended_early: ended.ended_early,
-            silent_since_s: ended.silent_since.map(|since| round(since.as_secs_f64(), 3)),
-            began_unix_s: None,
+            stalled_since_s: ended.stalled_since.map(|since| round(since.as_secs_f64(), 3)),
+            started_unix_s: None,
             command: None,
             configuration: Configuration::new(run, ended.bucket),
             cluster,
             machine,
-            preload: ended
-                .preload
-                .map(|took| Preload { keys: run.keys, seconds: round(took.as_secs_f64(), 3) }),
+            preload: ended.preload.map(|elapsed| Preload {
+                keys: run.keys,
+                seconds: round(elapsed.as_secs_f64(), 3),
+            }),
             seconds: round(seconds, 3),
             ops_per_s,
             schedule: match run.pace {
-                Pace::Closed(_) => None,
-                Pace::Open(settings) => Some(Schedule::new(settings, measure)),
+                LoadPace::Closed(_) => None,
+                LoadPace::Open(settings) => Some(ScheduleStats::new(settings, measure)),
             },
             reads,
             writes,
@@ -338,7 +344,7 @@ impl Report {
                 .map(|(node, reads)| (NodeId(*node).to_string(), *reads))
                 .collect(),
             context_reads: measure.context_reads,
-            failed_writes_left: named(&measure.effects),
+            failed_write_effects: to_owned_keys(&measure.effects),
             staleness: Staleness::new(measure, ended.window, ended.overflowed),
             sessions: Sessions {
                 count: run.sessions(),
@@ -353,19 +359,19 @@ impl Report {
                 .then_some(measure.conflicts),
             transfers: ended.transfers,
             probes: ended.probes,
-            prediction: None, // whoever has a view adds it
-            aftermath: ended.aftermath,
-            time_line: time_line.seconds(ended.elapsed),
+            prediction: None, // added by the caller, which has the view
+            durability_check: ended.durability_check,
+            time_line: time_line.into_rows(ended.elapsed),
             faults: ended.faults,
-            nodes: Nodes::between(nodes_before, nodes_after, ops_per_s),
+            nodes: NodesUsage::between(nodes_before, nodes_after, ops_per_s),
             load_generator: LoadGenerator::new(ended.cpu, ops_per_s),
         }
     }
 }
 
-impl Cluster {
-    pub(crate) fn of(view: &View) -> Cluster {
-        Cluster {
+impl ClusterSummary {
+    pub(crate) fn from_view(view: &View) -> ClusterSummary {
+        ClusterSummary {
             id: view.cluster().to_string(),
             epoch: view.epoch().0,
             nodes: view.members().len(),
@@ -375,24 +381,24 @@ impl Cluster {
 }
 
 impl Operations {
-    fn new(timed: &Timed, seconds: f64, open: bool) -> Operations {
+    fn new(timed: &OperationStats, seconds: f64, open: bool) -> Operations {
         let count = timed.latency.len();
         Operations {
             count,
             per_s: rate(count, seconds),
             failed: timed.failures(),
-            errors: named(&timed.errors),
-            latency_ms: Latency::of(&timed.latency),
-            service_ms: Latency::of(&timed.service).filter(|_| open),
-            latencies_us: Latencies::of(&timed.latency),
-            beyond_scale: timed.beyond,
+            errors: to_owned_keys(&timed.errors),
+            latency_ms: Latency::from_histogram(&timed.latency),
+            service_ms: Latency::from_histogram(&timed.service).filter(|_| open),
+            latencies_us: Latencies::from_histogram(&timed.latency),
+            beyond_scale: timed.over_limit,
         }
     }
 }
 
 impl Latency {
-    /// `None` of nothing.
-    pub fn of(micros: &Histogram<u64>) -> Option<Latency> {
+    /// Summarizes a histogram of microseconds. Returns `None` if it is empty.
+    pub fn from_histogram(micros: &Histogram<u64>) -> Option<Latency> {
         let at = |quantile| micros.value_at_quantile(quantile) as f64 / 1000.0;
         (!micros.is_empty()).then(|| Latency {
             p50: at(0.5),
@@ -419,15 +425,15 @@ impl Siblings {
 }
 
 impl Staleness {
-    fn new(measure: &Measure, remembered: usize, overflowed: u64) -> Staleness {
+    fn new(measure: &LoadStats, remembered: usize, overflowed: u64) -> Staleness {
         let missed = measure.behind.iter().map(|(behind, reads)| u64::from(*behind) * reads).sum();
         let behind_max = measure.behind.keys().last().copied().unwrap_or(0);
         let windows = measure.missed.windows();
         Staleness {
-            judged: measure.judged(),
+            checked: measure.checked(),
             stale: measure.stale(),
-            share: (measure.judged() > 0)
-                .then(|| round(measure.stale() as f64 / measure.judged() as f64, 6)),
+            share: (measure.checked() > 0)
+                .then(|| round(measure.stale() as f64 / measure.checked() as f64, 6)),
             behind_mean: mean(missed, measure.stale()),
             behind_max,
             behind: measure.behind.clone(),
@@ -435,11 +441,11 @@ impl Staleness {
             behind_at_least: behind_max as usize >= remembered,
             exact: overflowed == 0,
             by_time_since_ack: measure.visibility.buckets(),
-            out_of_date_ms: Latency::of(&measure.missed.out_of_date),
+            out_of_date_ms: Latency::from_histogram(&measure.missed.out_of_date),
             writes_missed: windows.len(),
-            window_ms: Latency::of(&windows),
+            window_ms: Latency::from_histogram(&windows),
             unwritten: measure.unwritten,
-            unjudged: measure.unjudged,
+            unchecked: measure.unchecked,
         }
     }
 }
@@ -447,9 +453,10 @@ impl Staleness {
 impl LoadGenerator {
     fn new(cpu_cores: Option<f64>, ops_per_s: f64) -> LoadGenerator {
         let saturated = cpu_cores.map(|cores| cores > SATURATED_ABOVE);
-        let judgement = (saturated == Some(true)).then(|| {
+        let warning = (saturated == Some(true)).then(|| {
             format!(
-                "the load generator used {:.0} % of the one core it can use: the cluster may be faster than these figures",
+                "the load generator used {:.0} % of its single core; the cluster may be \
+                     faster than measured",
                 cpu_cores.unwrap_or_default() * 100.0
             )
         });
@@ -458,7 +465,7 @@ impl LoadGenerator {
             cpu_us_per_op: (cpu_cores.filter(|_| ops_per_s > 0.0))
                 .map(|cores| round(cores * 1e6 / ops_per_s, 1)),
             saturated,
-            judgement,
+            warning,
         }
     }
 }
@@ -471,11 +478,11 @@ fn mean(sum: u64, count: u64) -> Option<f64> {
     (count > 0).then(|| round(sum as f64 / count as f64, 3))
 }
 
-fn named(counts: &BTreeMap<&'static str, u64>) -> BTreeMap<String, u64> {
+fn to_owned_keys(counts: &BTreeMap<&'static str, u64>) -> BTreeMap<String, u64> {
     counts.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect()
 }
 
-/// More digits than a figure has only look exact.
+/// Rounds to `digits` decimal places, to avoid false precision.
 pub(crate) fn round(value: f64, digits: i32) -> f64 {
     let scale = 10f64.powi(digits);
     (value * scale).round() / scale
@@ -483,17 +490,19 @@ pub(crate) fn round(value: f64, digits: i32) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use atoll_antientropy::{Actor, Event};
+    use atoll_antientropy::{Actor, DotEvent};
     use atoll_client::NodeStatus;
     use tokio::time::Instant;
 
     use super::*;
-    use crate::{Arrivals, OpenLoop, Probe, Probed, Verdict, staleness::missed::Miss};
+    use crate::{
+        Arrivals, OpenLoop, ProbeDelayStats, ProbeSample, ReadVerdict, staleness::missed::Miss,
+    };
 
-    /// The document's form is an interface: this is all of it, and a change here is a change for whoever reads it.
+    /// The JSON format is a public interface. A change to the golden file affects all consumers.
     #[test]
-    fn the_document_has_this_form() {
-        let mut measure = Measure::new();
+    fn report_json_matches_the_golden_file() {
+        let mut measure = LoadStats::new();
         for ms in 1..=100 {
             measure.reads.succeeded(Duration::from_millis(ms), Duration::from_millis(ms / 2));
         }
@@ -503,21 +512,21 @@ mod tests {
         measure.effects.insert("applied on some", 2);
         measure.behind.extend([(1, 3), (2, 1)]);
         measure.coordinators.extend([(1, 60), (3, 40)]);
-        (measure.fresh, measure.unwritten, measure.unjudged) = (86, 9, 1);
+        (measure.fresh, measure.unwritten, measure.unchecked) = (86, 9, 1);
         (0..90).for_each(|n| measure.visibility.add(Duration::from_millis(n * 2), n >= 4));
-        measure.read_your_writes = Violations { at_stake: 20, violated: 1 };
-        measure.monotonic_reads = Violations { at_stake: 30, violated: 2 };
-        measure.monotonic_writes = Violations { at_stake: 15, violated: 0 };
-        measure.writes_follow_reads = Violations { at_stake: 25, violated: 1 };
-        let dot = Event::alone(Actor::new(1, 0), 7).dot();
+        measure.read_your_writes = Violations { checked: 20, violated: 1 };
+        measure.monotonic_reads = Violations { checked: 30, violated: 2 };
+        measure.monotonic_writes = Violations { checked: 15, violated: 0 };
+        measure.writes_follow_reads = Violations { checked: 25, violated: 1 };
+        let dot = DotEvent::single(Actor::new(1, 0), 7).dot();
         measure.missed.add(5, vec![Miss { dot, since_ack: Duration::from_millis(4) }]);
         measure.siblings.extend([(1, 85), (2, 3), (4, 2)]);
         (measure.missing, measure.context_reads) = (10, 7);
         let row = measure.time_line.at(Duration::from_millis(1500));
         row.reads.succeeded(Duration::from_millis(2));
         row.writes.failed();
-        row.judge(Some(Verdict::Stale(1)));
-        let run = Run { length: Duration::from_secs(2), ..Run::default() };
+        row.record_verdict(Some(ReadVerdict::Stale(1)));
+        let run = RunSettings { length: Duration::from_secs(2), ..RunSettings::default() };
         let mut report = report(&run, Some(0.954), measure);
         report.version = "1.2.3".into();
         let document = serde_json::to_string_pretty(&report).expect("plain data") + "\n";
@@ -528,10 +537,9 @@ mod tests {
         assert_eq!(document, std::fs::read_to_string(golden).expect("a golden document"));
     }
 
-    /// Nothing happened: no figure is made up, and nothing divides by zero.
     #[test]
-    fn an_empty_run_has_no_figures() {
-        let report = report(&Run::default(), None, Measure::new());
+    fn empty_run_reports_no_statistics() {
+        let report = report(&RunSettings::default(), None, LoadStats::new());
         assert_eq!(report.ops_per_s, 0.0);
         assert_eq!(report.reads.latency_ms, None);
         assert_eq!(report.staleness.share, None);
@@ -540,22 +548,23 @@ mod tests {
         assert_eq!(report.nodes.cpu_us_per_op, None);
         assert_eq!(report.load_generator.cpu_us_per_op, None);
         assert_eq!(report.load_generator.saturated, None);
-        assert_eq!(report.load_generator.judgement, None);
+        assert_eq!(report.load_generator.warning, None);
     }
 
-    /// What an open loop adds: both latencies, and a mark for each way in which the plan was not kept.
+    /// An open loop reports both latency and service time, and warns about late and skipped
+    /// arrivals.
     #[test]
-    fn an_open_loop_is_marked_if_it_did_not_keep_its_plan() {
+    fn open_loop_warns_when_it_falls_behind_schedule() {
         let check = |slip_us: u64, skipped: u64, expected: [&str; 2]| {
-            let mut measure = Measure::new();
+            let mut measure = LoadStats::new();
             for _ in 0..100 {
-                measure.arrived(0, true);
-                measure.sent(Duration::from_micros(slip_us));
+                measure.record_arrival(0, true);
+                measure.record_slip(Duration::from_micros(slip_us));
                 measure.reads.succeeded(Duration::from_millis(20), Duration::from_millis(5));
             }
-            (0..skipped).for_each(|_| measure.arrived(50, false));
+            (0..skipped).for_each(|_| measure.record_arrival(50, false));
             let pace = OpenLoop { rate: 10, arrivals: Arrivals::Poisson, outstanding_max: 50 };
-            let run = Run { pace: Pace::Open(pace), ..Run::default() };
+            let run = RunSettings { pace: LoadPace::Open(pace), ..RunSettings::default() };
             let report = report(&run, None, measure);
             assert_eq!(
                 (report.configuration.load.as_str(), report.configuration.rate),
@@ -568,10 +577,10 @@ mod tests {
             let schedule = report.schedule.expect("an open loop has one");
             assert_eq!((schedule.arrivals, schedule.skipped), (100 + skipped, skipped));
             assert_eq!(schedule.slipped, slip_us > 1000);
-            let said = schedule.judgements.join("\n");
+            let text = schedule.warnings.join("\n");
             let expected: Vec<&str> = expected.into_iter().filter(|it| !it.is_empty()).collect();
-            assert_eq!(schedule.judgements.len(), expected.len(), "{said}");
-            assert!(expected.iter().all(|it| said.contains(it)), "{said}");
+            assert_eq!(schedule.warnings.len(), expected.len(), "{text}");
+            assert!(expected.iter().all(|it| text.contains(it)), "{text}");
         };
         check(300, 0, ["", ""]);
         check(1000, 0, ["", ""]);
@@ -580,19 +589,19 @@ mod tests {
         check(1500, 7, ["late, by 1.5 ms", "7 of 107"]);
     }
 
-    /// A read that missed as much as is remembered may have missed more.
+    /// A read that missed all tracked writes may have missed more.
     #[test]
-    fn at_the_edge_of_memory_it_says_at_least() {
+    fn missed_count_is_a_lower_bound_at_the_tracking_limit() {
         for (behind, at_least) in [(63, false), (64, true), (65, true)] {
-            let mut measure = Measure::new();
+            let mut measure = LoadStats::new();
             measure.behind.insert(behind, 1);
-            let report = report(&Run::default(), None, measure);
+            let report = report(&RunSettings::default(), None, measure);
             assert_eq!(report.staleness.behind_at_least, at_least, "{behind}");
         }
     }
 
-    /// One node that told its counters twice, and one that did not.
-    fn nodes(length: Duration) -> [Answers; 2] {
+    /// Returns two status samples in which one node responds and one does not.
+    fn nodes(length: Duration) -> [StatusSamples; 2] {
         let zero = Instant::now();
         let before = NodeStatus { uptime_ms: 1, cpu_micros: 10_000, ..NodeStatus::default() };
         let after = NodeStatus {
@@ -606,25 +615,25 @@ mod tests {
         };
         let answers = |at, status| {
             let silent = Err("timed out".to_owned());
-            Answers::from([(NodeId(1), Ok((at, status))), (NodeId(2), silent)])
+            StatusSamples::from([(NodeId(1), Ok((at, status))), (NodeId(2), silent)])
         };
         [answers(zero, before), answers(zero + length, after)]
     }
 
-    fn report(run: &Run, cpu: Option<f64>, measure: Measure) -> Report {
-        let cluster = Cluster { id: "0f".repeat(16), epoch: 1, nodes: 5, replicas: 3 };
-        let machine = Machine {
+    fn report(run: &RunSettings, cpu: Option<f64>, measure: LoadStats) -> BenchReport {
+        let cluster = ClusterSummary { id: "0f".repeat(16), epoch: 1, nodes: 5, replicas: 3 };
+        let machine = MachineInfo {
             cores: Some(2),
             processor: None,
             memory_bytes: Some(24 << 30),
             os: "linux 6.18".into(),
             arch: "x86_64".into(),
         };
-        let ended = Measured {
-            bucket: Bucket { copies: 3, is_strong: false },
+        let ended = RunMeasurements {
+            bucket: BenchBucket { copies: 3, is_strong: false },
             interrupted: false,
             ended_early: None,
-            silent_since: None,
+            stalled_since: None,
             faults: Vec::new(),
             preload: Some(Duration::from_millis(1250)),
             elapsed: run.length,
@@ -634,14 +643,17 @@ mod tests {
             overflowed: 0,
             keys_inserted: 0,
             measure,
-            aftermath: None,
+            durability_check: None,
             transfers: None,
             probes: Some(Probes {
                 writes: 30,
-                after: vec![Probed::new(0, 12, 10, 7), Probed::new(1000, 1040, 20, 20)],
+                after: vec![
+                    ProbeDelayStats::new(0, 12, 10, 7),
+                    ProbeDelayStats::new(1000, 1040, 20, 20),
+                ],
                 failed: 1,
                 skipped: 0,
-                log: vec![Probe {
+                log: vec![ProbeSample {
                     acked_us: 81_250,
                     after_us: 12,
                     written_by: 1,
@@ -649,8 +661,8 @@ mod tests {
                     fresh: false,
                 }],
             }),
-            heard: Heard::default(),
+            hop_samples: HopSamples::default(),
         };
-        Report::new(run, cluster, machine, ended)
+        BenchReport::new(run, cluster, machine, ended)
     }
 }

@@ -1,4 +1,5 @@
-//! What a read was worth, judged by causality: a context covers a dot or it does not. Pure; no clocks are compared.
+//! Checks reads for staleness by causality: a context either covers a dot or does not. This module
+//! performs no I/O and compares no clocks across machines.
 
 pub(crate) mod history;
 pub(crate) mod missed;

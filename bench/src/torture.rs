@@ -1,14 +1,17 @@
-//! A load that spares nothing: all kinds of values, all levels, contexts old and foreign, sessions; recorded for the judges.
+//! A mixed workload for fault injection tests. It uses all kinds of values, all quorum levels,
+//! stale and foreign contexts and sessions, and records a history for the checkers.
 //!
-//! It is no benchmark. Clients ask at a modest rate, so that a history of minutes can be read and judged; what they ask is
-//! drawn from a seed. Half of them work in sessions. Each client lives for some hundred operations, and another one takes its
-//! place: as users come and go, and a session remembers only so many keys.
+//! It is not a benchmark. Requests are generated from a seed at a modest rate, so that a history of
+//! several minutes can still be checked. Half of the clients use sessions. Each client is replaced
+//! after a few hundred operations, like real users, and because a session tracks only a limited
+//! number of keys.
 //!
-//! Keys come in **generations**. Most operations are about keys of the newest, which are fought over; older ones are left as
-//! they are and read now and then, so that what repair does to them is seen as well. No key gets so many siblings or elements
-//! that answers grow without bound.
+//! Keys are grouped into **generations**. Most operations contend for the keys of the newest one.
+//! Older keys are accessed only occasionally, which exposes the effects of repair. This also bounds
+//! the number of siblings and elements per key.
 //!
-//! Reading order: [`TortureLoad`] is the run, `keys` names what there is, `draw` the levels, `client` asks, `strong` of strong keys.
+//! Start at [`TortureLoad`]. `keys` defines the keys, `draw` the quorum levels, `client` the
+//! requests, and `strong` the requests for strong keys.
 
 mod client;
 mod draw;
@@ -34,154 +37,159 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use self::keys::{BUCKETS, Key, REGISTERS};
+use self::keys::{BUCKETS, REGISTERS, TortureKey};
 use crate::{
-    History, RunError, Verdict,
+    AckHistory, BenchError, ReadVerdict,
     load::{
         self,
-        record::{self, Record},
-        shared::Noise,
+        record::{self, HistoryWriter},
+        shared::ValuePool,
     },
 };
 
-/// What is wanted.
+/// The settings of a torture workload.
 #[derive(Clone, Debug)]
-pub struct Torture {
+pub struct TortureSettings {
     /// A new file for the history.
     pub history: PathBuf,
-    /// How many ask at the same time.
+    /// The number of concurrent clients.
     pub clients: u32,
-    /// About so many operations per second, all together.
+    /// The approximate total rate in operations per second.
     pub rate: u32,
-    /// Draws what is asked.
+    /// The random seed.
     pub seed: u64,
-    /// So many replicas have fsynced a write before it is acknowledged, at least: 1, or 2 where a disk may be taken away.
+    /// The minimum number of replicas that fsync a write before it is acknowledged: 1, or 2 if a
+    /// disk may be lost.
     pub durable_min: u8,
 }
 
-/// Something that happened to the cluster, to stand in the history.
+/// A cluster event to record in the history.
 #[derive(Clone, Debug)]
-pub struct Note {
-    /// The kind of fault; none: something was healed, or put off.
+pub struct FaultNote {
+    /// The kind of fault, or `None` if a fault was healed or postponed.
     pub kind: Option<String>,
-    /// In a few words.
-    pub says: String,
+    /// A short description.
+    pub description: String,
 }
 
-/// What came of a load, beside its history.
+/// The statistics of a torture workload.
 #[derive(Clone, Debug, Default)]
 pub struct TortureReport {
-    /// Reads of registers that showed all that had been acknowledged.
+    /// Register reads that covered all acknowledged writes.
     pub fresh: u64,
-    /// Reads of registers that did not. That is no mistake unless the levels promised more.
+    /// Stale register reads. They are violations only if the quorums guaranteed freshness.
     pub stale: u64,
-    /// Failed operations, by the error's word.
+    /// Failed operations by error label.
     pub errors: BTreeMap<&'static str, u64>,
 }
 
-/// A load that is ready to begin: connected, its buckets there, its history begun.
+/// A workload that is ready to start: connected, with its buckets and history file created.
 pub struct TortureLoad {
-    shared: Rc<Shared>,
-    broken: oneshot::Receiver<std::io::Error>,
+    shared: Rc<TortureState>,
+    write_error: oneshot::Receiver<std::io::Error>,
 }
 
-/// What all clients share. No borrow is held across an await.
-struct Shared {
-    run: Torture,
+/// The state shared by all clients. No borrow is held across an await.
+struct TortureState {
+    run: TortureSettings,
     clients: Vec<Arc<Client>>,
     members: Vec<NodeId>,
-    record: Record,
-    /// In the names of the keys.
+    record: HistoryWriter,
+    /// A random ID that appears in the key names.
     number: u32,
-    noise: Noise,
+    value_pool: ValuePool,
     sessions: Cell<u32>,
     is_over: Cell<bool>,
-    /// By key: tokens that somebody was given, for others to use.
-    told: RefCell<BTreeMap<String, VecDeque<(Op, ContextToken)>>>,
-    /// By generation: what was acknowledged of registers.
-    acked: RefCell<BTreeMap<u64, History>>,
+    /// Recent context tokens by key, for use by other clients.
+    issued_tokens: RefCell<BTreeMap<String, VecDeque<(Op, ContextToken)>>>,
+    /// The acknowledged register writes, by generation.
+    acked: RefCell<BTreeMap<u64, AckHistory>>,
     report: RefCell<TortureReport>,
     zero: Instant,
 }
 
 impl TortureLoad {
-    /// Connects, makes the buckets, begins the history.
+    /// Connects, and creates the buckets and the history file.
     ///
     /// # Errors
-    /// See [`RunError`].
-    pub async fn prepare(run: &Torture, profile: &Profile) -> Result<TortureLoad, RunError> {
+    /// See [`BenchError`].
+    pub async fn prepare(
+        run: &TortureSettings,
+        profile: &Profile,
+    ) -> Result<TortureLoad, BenchError> {
         let clients = load::connect(CONNECTIONS, profile).await?;
         for bucket in BUCKETS {
             load::create_bucket(&clients[0], bucket).await?;
         }
-        let failed = |error| RunError::History { file: run.history.clone(), error };
-        let (record, broken) = Record::create(&run.history).map_err(failed)?;
+        let failed = |error| BenchError::History { file: run.history.clone(), error };
+        let (record, write_error) = HistoryWriter::create(&run.history).map_err(failed)?;
         record.format(5);
-        let mut dice = SmallRng::seed_from_u64(run.seed);
+        let mut rng = SmallRng::seed_from_u64(run.seed);
         let view = clients[0].view();
-        let shared = Shared {
+        let shared = TortureState {
             run: run.clone(),
             members: view.members().iter().map(|member| member.id).collect(),
             clients,
             record,
             number: rand::random(),
-            noise: Noise::new(VALUE_BYTES_MAX, &mut dice),
+            value_pool: ValuePool::new(VALUE_BYTES_MAX, &mut rng),
             sessions: Cell::new(0),
             is_over: Cell::new(false),
-            told: RefCell::default(),
+            issued_tokens: RefCell::default(),
             acked: RefCell::default(),
             report: RefCell::default(),
             zero: Instant::now(),
         };
-        Ok(TortureLoad { shared: Rc::new(shared), broken })
+        Ok(TortureLoad { shared: Rc::new(shared), write_error })
     }
 
-    /// Asks until `stop` is done; notes stand in the history where they come. All clients share the calling thread.
+    /// Sends requests until `stop` completes, recording `notes` in the history as they arrive. All
+    /// clients share the calling thread.
     ///
     /// # Errors
-    /// The history cannot be written on.
+    /// Fails if the history cannot be written.
     pub fn run(
         self,
-        notes: UnboundedReceiver<Note>,
+        notes: UnboundedReceiver<FaultNote>,
         stop: LocalBoxFuture<'_, ()>,
-    ) -> LocalBoxFuture<'_, Result<TortureReport, RunError>> {
+    ) -> LocalBoxFuture<'_, Result<TortureReport, BenchError>> {
         Box::pin(self.run_until(notes, stop)) // compiled here, with this crate's optimization
     }
 
     async fn run_until(
         self,
-        mut notes: UnboundedReceiver<Note>,
+        mut notes: UnboundedReceiver<FaultNote>,
         stop: impl Future<Output = ()>,
-    ) -> Result<TortureReport, RunError> {
-        let TortureLoad { shared, broken } = self;
-        let failed = |error| RunError::History { file: shared.run.history.clone(), error };
-        let note = |Note { kind, says }| shared.record.fault(kind, says);
+    ) -> Result<TortureReport, BenchError> {
+        let TortureLoad { shared, write_error } = self;
+        let failed = |error| BenchError::History { file: shared.run.history.clone(), error };
+        let note = |FaultNote { kind, description }| shared.record.fault(kind, description);
         let load = async {
-            let mut dice = SmallRng::seed_from_u64(shared.run.seed.wrapping_add(1));
-            let mut asking = JoinSet::new();
+            let mut rng = SmallRng::seed_from_u64(shared.run.seed.wrapping_add(1));
+            let mut clients_running = JoinSet::new();
             for index in 0..shared.run.clients {
-                let dice = SmallRng::from_rng(&mut dice);
-                asking.spawn_local(client::live(shared.clone(), index, dice));
+                let rng = SmallRng::from_rng(&mut rng);
+                clients_running.spawn_local(client::run_clients(shared.clone(), index, rng));
             }
             tokio::pin!(stop);
             loop {
                 tokio::select! { biased;
                     () = &mut stop => break,
-                    Some(said) = notes.recv() => note(said),
+                    Some(received) = notes.recv() => note(received),
                 }
             }
             shared.is_over.set(true);
-            // each has its timeout; whoever is late is written down as never answered
-            let _ = timeout(PATIENCE, asking.join_all()).await;
+            // Each request has a timeout. One that is still pending is recorded as unanswered.
+            let _ = timeout(SHUTDOWN_TIMEOUT, clients_running.join_all()).await;
             strong::read_all(&shared, shared.next_session()).await;
         };
         let local = LocalSet::new();
         tokio::select! { biased;
-            error = record::until_broken(broken) => return Err(failed(error)),
+            error = record::wait_for_error(write_error) => return Err(failed(error)),
             () = local.run_until(load) => {}
         }
-        while let Ok(said) = notes.try_recv() {
-            note(said);
+        while let Ok(received) = notes.try_recv() {
+            note(received);
         }
         shared.record.finish().map_err(failed)?;
         for client in &shared.clients {
@@ -191,15 +199,15 @@ impl TortureLoad {
     }
 }
 
-impl Shared {
-    /// A client like no other of this run.
+impl TortureState {
+    /// Returns a new unique session ID.
     fn next_session(&self) -> u32 {
         self.sessions.set(self.sessions.get() + 1);
         self.sessions.get()
     }
 
     fn generation(&self) -> u64 {
-        self.record.begun() / OPERATIONS_PER_GENERATION
+        self.record.operation_count() / OPERATIONS_PER_GENERATION
     }
 
     fn pause_max(&self) -> Duration {
@@ -207,31 +215,31 @@ impl Shared {
         Duration::from_secs_f64(2.0 * mean)
     }
 
-    /// Somebody was given this token.
-    fn tell(&self, key: &str, op: Op, token: &ContextToken) {
-        let mut told = self.told.borrow_mut();
-        if told.len() > TOLD_KEYS_MAX {
-            told.clear(); // whoever wants a foreign token waits for the next one
+    /// Makes a context token available to other clients.
+    fn publish_token(&self, key: &str, op: Op, token: &ContextToken) {
+        let mut issued_tokens = self.issued_tokens.borrow_mut();
+        if issued_tokens.len() > TOKEN_KEYS_MAX {
+            issued_tokens.clear(); // bounds memory; new tokens arrive soon
         }
-        let tokens = told.entry(key.to_owned()).or_default();
+        let tokens = issued_tokens.entry(key.to_owned()).or_default();
         tokens.push_back((op, token.clone()));
-        if tokens.len() > TOLD_MAX {
+        if tokens.len() > TOKENS_PER_KEY_MAX {
             tokens.pop_front();
         }
     }
 
-    /// What was acknowledged of the registers of a generation.
-    fn acked<T>(&self, key: &Key, look: impl FnOnce(&mut History, u32) -> T) -> T {
+    /// Calls `action` with the acknowledged writes of the key's generation.
+    fn acked<T>(&self, key: &TortureKey, action: impl FnOnce(&mut AckHistory, u32) -> T) -> T {
         let mut acked = self.acked.borrow_mut();
-        look(acked.entry(key.generation).or_insert_with(|| History::new(REGISTERS)), key.index)
+        action(acked.entry(key.generation).or_insert_with(|| AckHistory::new(REGISTERS)), key.index)
     }
 
-    fn judged(&self, verdict: Verdict) {
+    fn record_verdict(&self, verdict: ReadVerdict) {
         let mut report = self.report.borrow_mut();
         match verdict {
-            Verdict::Unwritten => {}
-            Verdict::Fresh => report.fresh += 1,
-            Verdict::Stale(_) => report.stale += 1,
+            ReadVerdict::Unwritten => {}
+            ReadVerdict::Fresh => report.fresh += 1,
+            ReadVerdict::Stale(_) => report.stale += 1,
         }
     }
 }
@@ -239,15 +247,15 @@ impl Shared {
 /// QUIC connections to each node that the clients share.
 const CONNECTIONS: u32 = 3;
 
-/// Of what clients write.
+/// The maximum value size.
 const VALUE_BYTES_MAX: usize = 8000;
 
-/// How long clients may take to end: a little more than the longest request.
-const PATIENCE: Duration = Duration::from_secs(4);
+/// The time allowed for clients to stop, slightly more than the longest request.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long a key is fought over.
+/// The number of operations after which a new generation of keys starts.
 const OPERATIONS_PER_GENERATION: u64 = 3000;
 
-/// Tokens of a key that are remembered for others, and keys of which there are some.
-const TOLD_MAX: usize = 20;
-const TOLD_KEYS_MAX: usize = 2000;
+/// The maximum number of shared tokens per key, and of keys with shared tokens.
+const TOKENS_PER_KEY_MAX: usize = 20;
+const TOKEN_KEYS_MAX: usize = 2000;

@@ -1,102 +1,107 @@
 //! `atoll bucket`: create, list, show, alter and drop buckets.
 //!
-//! Nobody votes on a bucket: whichever node is asked makes the change alone and tells all others it can reach. So each
-//! command says on how many nodes its outcome is known; the rest hear of it as soon as they are reached.
+//! Bucket changes do not use consensus. The node that receives the request applies the change and
+//! sends it to all reachable nodes. Each command therefore reports how many nodes have the change;
+//! the others receive it when they reconnect.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use atoll_client::{
-    BucketChanged, BucketId, Client, Level, NodeId, Options, Repair,
-    bucket::{Alteration, Creation, Definition, Entry, Kind, Properties, Property, Unresolved},
+    BucketChangeReply, BucketId, Client, ConsistencyLevel, NodeId, Options, ReadRepairMode,
+    bucket::{
+        BucketProperty, BucketSpec, Definition, Kind, Properties, PropertyUpdate, RegistryEntry,
+        ResolveBucketError,
+    },
 };
-use atoll_output::buckets::{self, Document, document, short};
-use atoll_wire::{Grant, Granted};
+use atoll_output::buckets::{self, BucketDocument, document, short_id};
+use atoll_wire::{Grant, Privilege};
 use clap::{Args, Subcommand, builder::PossibleValuesParser, builder::TypedValueParser};
 
 use crate::{
     change::confirm,
-    exit::{Failed, Result},
-    failure::unanswered,
-    get::repairs,
-    output::{self, Format, cells, object},
-    remains::Deleted,
+    exit::{CliError, CliResult},
+    failure::read_error,
+    get::repair_mode_parser,
+    output::{self, OutputFormat, cells, object},
     request::connect,
+    residual::DeletedDataStats,
 };
 
-/// How long a node may take.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+/// The timeout of a request to a node.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The commands.
+/// The subcommands of `atoll bucket`.
 #[derive(Subcommand)]
 pub enum BucketCommand {
-    /// Make a bucket. Kind and N are fixed for ever; what requests find there can be altered
+    /// Create a bucket
     #[command(after_help = "\
 Examples:
   atoll bucket create carts --kind register
   atoll bucket create clicks --kind counter --n 2
-  atoll bucket create sessions --kind lww --ttl 1h -w one      values that go after an hour
+  atoll bucket create sessions --kind lww --ttl 1h -w one      values expire after an hour
   atoll bucket create orders --kind map -w all --strict        every write waits for all owners
   atoll put cart:7 'two apples' --bucket carts
 
-A bucket that is there just as wanted is no mistake. Exits 8 if the name stands for something else.")]
-    Create(CreateArgs),
+The kind and N cannot be changed later; the other properties can. The command succeeds if an
+identical bucket already exists, and exits with 8 if a different bucket has the name.")]
+    Create(BucketCreateArgs),
     /// List the buckets, or show one in detail
     #[command(after_help = "\
 Examples:
   atoll bucket list
-  atoll bucket list --all              those that were dropped, too
-  atoll bucket list carts              its properties, and which nodes know it
-  atoll bucket list carts@5f0c21aa     one of several with that name
+  atoll bucket list --all              include dropped buckets
+  atoll bucket list carts              show its properties and which nodes have them
+  atoll bucket list carts@5f0c21aa     select one of several buckets with the same name
 
-Two that were created under one name by nodes that could not see each other are both there: the smaller id
-has the name, the other is reached as NAME@ID.")]
+If two buckets with the same name are created during a network partition, both are kept. The name
+refers to the one with the smaller ID; use NAME@ID for the other.")]
     List {
-        /// The bucket to show in detail: its name, or NAME@ID
+        /// Bucket to show in detail: NAME or NAME@ID
         #[arg(conflicts_with = "all")]
         name: Option<String>,
 
-        /// Show dropped ones too: every node remembers them for ever
+        /// Include dropped buckets
         #[arg(long)]
         all: bool,
     },
-    /// Change what requests find in a bucket
+    /// Change the request defaults and limits of a bucket
     #[command(after_help = "\
 Examples:
   atoll bucket alter carts -w all --timeout 2s
-  atoll bucket alter carts --unset w --unset timeout      as everywhere again
+  atoll bucket alter carts --unset w --unset timeout      revert to the defaults
   atoll bucket alter default --repair blocking
 
-Kind and N cannot be altered: data is stored under them. Create another bucket and copy what you need.")]
-    Alter(AlterArgs),
-    /// Drop a bucket with all its data, for ever
+The kind and N cannot be changed. Create a new bucket and copy the data instead.")]
+    Alter(BucketAlterArgs),
+    /// Permanently delete a bucket and all its data
     #[command(after_help = "\
 Examples:
   atoll bucket drop carts
   atoll bucket drop carts@5f0c21aa --yes
 
-Its data goes from every node, also from those that hear of it later. Creating the name again makes a new and
-empty bucket.")]
+The data is deleted from every node, including nodes that are currently unreachable. Creating a
+bucket with the same name later creates a new, empty bucket.")]
     Drop {
-        /// The name, or NAME@ID
+        /// Bucket to drop: NAME or NAME@ID
         name: String,
 
-        /// Drop without asking
+        /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,
     },
 }
 
-/// What to create.
+/// The arguments of `atoll bucket create`.
 #[derive(Args)]
-pub struct CreateArgs {
-    /// The name: 1 to 128 bytes, without control characters and `@`
+pub struct BucketCreateArgs {
+    /// Bucket name: 1 to 128 bytes, without control characters or `@`
     name: String,
 
-    /// What its values are: register, lww, counter, set, flag, max, map, or strong: one value for everybody
+    /// Data type: register, lww, counter, set, flag, max, map or strong (linearizable)
     #[arg(long)]
     kind: Kind,
 
-    /// Copies: so many owners hold each key [default: the cluster's replicas]
+    /// Replication factor [default: the cluster's number of replicas]
     #[arg(short, long)]
     n: Option<u8>,
 
@@ -104,77 +109,77 @@ pub struct CreateArgs {
     properties: PropertyFlags,
 }
 
-/// What to alter.
+/// The arguments of `atoll bucket alter`.
 #[derive(Args)]
-pub struct AlterArgs {
-    /// The name, or NAME@ID
+pub struct BucketAlterArgs {
+    /// Bucket to alter: NAME or NAME@ID
     name: String,
 
-    /// Cannot be altered; says why
+    /// Accepted only to report that it cannot be altered
     #[arg(long, hide = true)]
     kind: Option<Kind>,
 
-    /// Cannot be altered; says why
+    /// Accepted only to report that it cannot be altered
     #[arg(short, long, hide = true)]
     n: Option<u8>,
 
-    /// Say no longer; may be given several times
+    /// Reset a property to its default; may be repeated
     #[arg(long, value_name = "PROPERTY", value_parser = property_names())]
-    unset: Vec<Property>,
+    unset: Vec<BucketProperty>,
 
     #[command(flatten)]
     properties: PropertyFlags,
 }
 
-/// What requests find in a bucket that leave it out.
+/// The bucket properties: limits, and defaults for requests that do not override them.
 #[derive(Args, Clone, Debug, Default)]
-#[command(next_help_heading = "What requests find there")]
+#[command(next_help_heading = "Bucket properties")]
 pub struct PropertyFlags {
-    /// Answers a read needs: a number, one, two, three, quorum or all
+    /// Responses required for a read: a number, one, two, three, quorum or all
     #[arg(short, value_name = "LEVEL")]
-    r: Option<Level>,
+    r: Option<ConsistencyLevel>,
 
-    /// Acknowledgements a write needs
+    /// Acknowledgements required for a write
     #[arg(short, value_name = "LEVEL")]
-    w: Option<Level>,
+    w: Option<ConsistencyLevel>,
 
-    /// Of the answers, how many must come from owners
+    /// Read responses that must come from owners rather than fallbacks
     #[arg(long, value_name = "LEVEL")]
-    pr: Option<Level>,
+    pr: Option<ConsistencyLevel>,
 
-    /// Of the acknowledgements, how many must come from owners
+    /// Write acknowledgements that must come from owners rather than fallbacks
     #[arg(long, value_name = "LEVEL")]
-    pw: Option<Level>,
+    pw: Option<ConsistencyLevel>,
 
-    /// Of the acknowledgements, how many must be on stable storage
+    /// Write acknowledgements that must be fsynced
     #[arg(long, value_name = "LEVEL")]
-    dw: Option<Level>,
+    dw: Option<ConsistencyLevel>,
 
-    /// Fallbacks may stand in for owners
+    /// Use a sloppy quorum: fallbacks may substitute for unreachable owners
     #[arg(long, overrides_with = "strict")]
     sloppy: bool,
 
-    /// Only owners count
+    /// Use a strict quorum: only owners count
     #[arg(long)]
     strict: bool,
 
-    /// What happens to owners that are behind a read: async, blocking or none
-    #[arg(long, value_name = "MODE", value_parser = repairs())]
-    repair: Option<Repair>,
+    /// Read repair mode
+    #[arg(long, value_name = "MODE", value_parser = repair_mode_parser())]
+    repair: Option<ReadRepairMode>,
 
-    /// For a whole request
+    /// Request timeout, e.g. 2s
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
 
-    /// After which a value is shown no more, for register and lww; up to 100 years
+    /// Time to live of values, e.g. 1h; at most 100 years (register and lww only)
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
 
-    /// Most bytes of one value, up to 1048576
+    /// Maximum value size in bytes, at most 1048576
     #[arg(long, value_name = "BYTES")]
     value_bytes_max: Option<u32>,
 
-    /// Most elements of a set or fields of a map, up to 1000
+    /// Maximum number of set elements or map fields, at most 1000
     #[arg(long, value_name = "COUNT")]
     elements_max: Option<u16>,
 }
@@ -199,236 +204,276 @@ impl PropertyFlags {
     }
 }
 
-/// Properties, by their names.
-fn property_names() -> impl TypedValueParser<Value = Property> {
-    PossibleValuesParser::new(Property::ALL.map(Property::word)).map(|word| {
-        let property = Property::ALL.into_iter().find(|property| property.word() == word);
-        property.expect("the parser lets no other word through")
+/// Returns the parser for property names.
+fn property_names() -> impl TypedValueParser<Value = BucketProperty> {
+    PossibleValuesParser::new(BucketProperty::ALL.map(BucketProperty::as_str)).map(|label| {
+        let property = BucketProperty::ALL.into_iter().find(|property| property.as_str() == label);
+        property.expect("the parser accepts only property names")
     })
 }
 
 /// Runs the command.
-pub async fn run(command: BucketCommand, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(
+    command: BucketCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     if let BucketCommand::Alter(args) = &command {
         args.check()?;
     }
     let client = connect(cluster).await?;
-    let done = match command {
+    let result = match command {
         BucketCommand::Create(args) => create(&client, args, format).await,
         BucketCommand::List { name: None, all } => list(&client, all, format).await,
         BucketCommand::List { name: Some(name), .. } => show(&client, &name, format).await,
         BucketCommand::Alter(args) => alter(&client, &args, format).await,
-        BucketCommand::Drop { name, yes } => drop_it(&client, &name, yes, format).await,
+        BucketCommand::Drop { name, yes } => drop_bucket(&client, &name, yes, format).await,
     };
     client.close().await;
-    done
+    result
 }
 
 fn options() -> Options {
-    Options { timeout: Some(ANSWER_LIMIT), ..Options::default() }
+    Options { timeout: Some(REQUEST_TIMEOUT), ..Options::default() }
 }
 
-async fn create(client: &Client, args: CreateArgs, format: Format) -> Result<()> {
+async fn create(client: &Client, args: BucketCreateArgs, format: OutputFormat) -> CliResult<()> {
     let properties = args.properties.properties();
-    let CreateArgs { name, kind, n, .. } = args;
-    let wanted = Creation { name: name.clone(), kind, n, properties };
-    let changed = client.create_bucket(wanted, &options()).await.map_err(unanswered)?;
-    let deed = if changed.changed { "created" } else { "was there already" };
-    report(client, deed, &name, &changed, format);
+    let BucketCreateArgs { name, kind, n, .. } = args;
+    let creation = BucketSpec { name: name.clone(), kind, n, properties };
+    let changed = client.create_bucket(creation, &options()).await.map_err(read_error)?;
+    let action = if changed.changed { "created" } else { "already exists" };
+    report(client, action, &name, &changed, format);
     Ok(())
 }
 
-impl AlterArgs {
-    /// What can be refused without a cluster.
-    fn check(&self) -> Result<()> {
-        let fixed = |what: &str| {
+impl BucketAlterArgs {
+    /// Validates the arguments without contacting the cluster.
+    fn check(&self) -> CliResult<()> {
+        let immutable = |property: &str| {
             let name = &self.name;
-            let what = format!(
-                "the {what} of a bucket is fixed when it is created: its data is stored under it"
-            );
-            Failed::refused(what)
-                .hint(format!("create another bucket and copy what you need from `{name}`"))
+            let message =
+                format!("cannot change the {property} of a bucket after it has been created");
+            CliError::refused(message)
+                .hint(format!("create a new bucket and copy the data from `{name}`"))
         };
         if self.kind.is_some() {
-            return Err(fixed("kind"));
+            return Err(immutable("kind"));
         }
         if self.n.is_some() {
-            return Err(fixed("N"));
+            return Err(immutable("N"));
         }
         if self.unset.is_empty() && self.properties.properties() == Properties::default() {
-            let what = "nothing to alter";
-            return Err(Failed::refused(what).hint("atoll bucket alter --help"));
+            let message = "no properties to alter were specified";
+            return Err(CliError::refused(message).hint("see `atoll bucket alter --help`"));
         }
         Ok(())
     }
 }
 
-async fn alter(client: &Client, args: &AlterArgs, format: Format) -> Result<()> {
+async fn alter(client: &Client, args: &BucketAlterArgs, format: OutputFormat) -> CliResult<()> {
     let (id, _) = find(client, &args.name).await?;
-    let alteration = Alteration { set: args.properties.properties(), unset: args.unset.clone() };
-    let changed = client.alter_bucket(id, alteration, &options()).await.map_err(unanswered)?;
-    let deed = if changed.changed { "altered" } else { "was like this already" };
-    report(client, deed, &args.name, &changed, format);
+    let alteration =
+        PropertyUpdate { set: args.properties.properties(), unset: args.unset.clone() };
+    let changed = client.alter_bucket(id, alteration, &options()).await.map_err(read_error)?;
+    let action = if changed.changed { "altered" } else { "unchanged" };
+    report(client, action, &args.name, &changed, format);
     Ok(())
 }
 
-async fn drop_it(client: &Client, name: &str, yes: bool, format: Format) -> Result<()> {
+async fn drop_bucket(
+    client: &Client,
+    name: &str,
+    yes: bool,
+    format: OutputFormat,
+) -> CliResult<()> {
     let (id, entry) = find(client, name).await?;
     if !yes {
         let Definition { kind, n, .. } = &entry.definition;
-        confirm(&format!("Drop `{name}` ({kind}, N={n}, {}) with all its data?", short(id)))?;
+        confirm(&format!(
+            "Drop bucket `{name}` ({kind}, N={n}, {}) and all its data?",
+            short_id(id)
+        ))?;
     }
-    let changed = client.drop_bucket(id, &options()).await.map_err(unanswered)?;
-    let deed = if changed.changed { "dropped" } else { "was dropped already" };
-    report(client, deed, name, &changed, format);
-    let registry = client.buckets(None, ANSWER_LIMIT).await.map_err(unanswered)?;
-    let of_name = registry.access().grants().filter(
-        |grant| matches!(&grant.what, Granted::Right(_, buckets) if buckets.as_str() == name),
+    let changed = client.drop_bucket(id, &options()).await.map_err(read_error)?;
+    let action = if changed.changed { "dropped" } else { "already dropped" };
+    report(client, action, name, &changed, format);
+    let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
+    let matching_grants = registry.access().grants().filter(
+        |grant| matches!(&grant.privilege, Privilege::Right(_, buckets) if buckets.as_str() == name),
     );
-    let of_name: Vec<String> = of_name.map(Grant::to_string).collect();
-    if !of_name.is_empty() {
-        let given = of_name.join("; ");
+    let matching_grants: Vec<String> = matching_grants.map(Grant::to_string).collect();
+    if !matching_grants.is_empty() {
+        let grant_list = matching_grants.join("; ");
         output::warn(format!(
-            "these grants are for the next bucket of that name, too: {given}. Take them away with atoll cluster ungrant"
+            "these grants will also apply to a new bucket with this name: {grant_list}. \
+                 Remove them with `atoll cluster ungrant`"
         ));
     }
     Ok(())
 }
 
-/// The bucket that is meant, as any node knows it now.
-async fn find(client: &Client, name: &str) -> Result<(BucketId, Arc<Entry>)> {
-    let registry = client.buckets(None, ANSWER_LIMIT).await.map_err(unanswered)?;
-    let (id, entry) = registry.resolve(name).map_err(|unresolved| lost(&unresolved))?;
+/// Resolves a bucket name using the registry of any node.
+async fn find(client: &Client, name: &str) -> CliResult<(BucketId, Arc<RegistryEntry>)> {
+    let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
+    let (id, entry) = registry.resolve(name).map_err(|unresolved| unresolved_error(&unresolved))?;
     Ok((id, entry.clone()))
 }
 
-fn lost(unresolved: &Unresolved) -> Failed {
-    Failed::refused(unresolved.to_string())
+fn unresolved_error(unresolved: &ResolveBucketError) -> CliError {
+    CliError::refused(unresolved.to_string())
 }
 
-/// How far a change has come.
-pub struct Spread {
-    /// The nodes that know it.
-    pub known: Vec<String>,
-    /// Those that do not yet.
+/// The nodes that have and have not applied a change.
+pub struct Propagation {
+    /// The nodes that have applied the change.
+    pub applied_on: Vec<String>,
+    /// The nodes that have not applied it yet.
     pub missing: Vec<String>,
     members: usize,
 }
 
-impl Spread {
-    pub fn of(client: &Client, changed: &BucketChanged) -> Spread {
+impl Propagation {
+    pub fn new(client: &Client, changed: &BucketChangeReply) -> Propagation {
         let names = |nodes: &[u32]| nodes.iter().map(|node| NodeId(*node).to_string()).collect();
         let members = client.view().members().len();
-        Spread { known: names(&changed.known), missing: names(&changed.missing), members }
+        Propagation {
+            applied_on: names(&changed.acknowledged),
+            missing: names(&changed.missing),
+            members,
+        }
     }
 }
 
-impl fmt::Display for Spread {
+impl fmt::Display for Propagation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "known on {} of {} nodes", self.known.len(), self.members)?;
+        write!(f, "applied on {} of {} nodes", self.applied_on.len(), self.members)?;
         if !self.missing.is_empty() {
             let missing = self.missing.join(", ");
-            write!(f, "\n{missing} cannot be reached now and will hear of it from the others")?;
+            write!(
+                f,
+                "\n{missing} could not be reached and will receive the change from the \
+                     other nodes"
+            )?;
         }
         Ok(())
     }
 }
 
-/// What a change has done.
-fn report(client: &Client, deed: &str, name: &str, changed: &BucketChanged, format: Format) {
-    let (id, spread) = (changed.bucket, Spread::of(client, changed));
+/// Prints the result of a bucket change.
+fn report(
+    client: &Client,
+    action: &str,
+    name: &str,
+    changed: &BucketChangeReply,
+    format: OutputFormat,
+) {
+    let (id, propagation) = (changed.bucket, Propagation::new(client, changed));
     let document = object! {
         schema: "atoll.bucket-change/v1",
         name,
         id: id.to_string(),
         changed: changed.changed,
-        known_on: &spread.known,
-        missing: &spread.missing,
+        known_on: &propagation.applied_on,
+        missing: &propagation.missing,
     };
-    let plain = format!("{id}\t{}\t{}", spread.known.join(","), spread.missing.join(","));
-    output::answer(format, &document, plain, format!("{deed}: `{name}` ({}), {spread}", short(id)));
+    let plain =
+        format!("{id}\t{}\t{}", propagation.applied_on.join(","), propagation.missing.join(","));
+    output::print_result(
+        format,
+        &document,
+        plain,
+        format!("{action}: `{name}` ({}), {propagation}", short_id(id)),
+    );
 }
 
-fn said_in_words(properties: &BTreeMap<&'static str, String>) -> String {
-    let words: Vec<String> =
+fn format_properties(properties: &BTreeMap<&'static str, String>) -> String {
+    let property_text: Vec<String> =
         properties.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    words.join(" ")
+    property_text.join(" ")
 }
 
-async fn list(client: &Client, all: bool, format: Format) -> Result<()> {
-    let registry = client.buckets(None, ANSWER_LIMIT).await.map_err(unanswered)?;
+async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<()> {
+    let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
     let buckets = buckets::documents(&registry, |entry| all || !entry.dropped);
-    let state = |bucket: &Document| match (bucket.dropped, bucket.conflict) {
+    let state = |bucket: &BucketDocument| match (bucket.dropped, bucket.conflict) {
         (true, _) => "dropped",
         (false, true) => "conflict",
         (false, false) => "",
     };
     let rows = buckets.iter().map(|bucket| {
-        let Document { reach, id, kind, n, properties, .. } = bucket;
-        cells![reach, id, kind, n, said_in_words(properties), state(bucket)]
+        let BucketDocument { qualified_name: reach, id, kind, n, properties, .. } = bucket;
+        cells![reach, id, kind, n, format_properties(properties), state(bucket)]
     });
-    let beneath = match buckets.iter().any(|bucket| bucket.conflict) {
+    let footer = match buckets.iter().any(|bucket| bucket.conflict) {
         true => {
-            "\nA name in conflict stands for several buckets, created by nodes that could not see each other: the smallest \
-             id has the name, the others are reached as NAME@ID. `atoll bucket drop` ends one of them."
+            "\nBuckets in conflict were created with the same name during a network \
+                 partition. The name refers to the one with the smallest ID; use NAME@ID for the \
+                 others. Resolve the conflict with `atoll bucket drop`."
         }
         false => "",
     };
-    let headings = ["NAME", "ID", "KIND", "N", "SAYS", ""];
-    output::table(format, &buckets::list(&buckets), &headings, rows, beneath);
+    let headings = ["NAME", "ID", "KIND", "N", "PROPERTIES", ""];
+    output::table(format, &buckets::list(&buckets), &headings, rows, footer);
     Ok(())
 }
 
-async fn show(client: &Client, name: &str, format: Format) -> Result<()> {
-    let registry = client.buckets(None, ANSWER_LIMIT).await.map_err(unanswered)?;
-    let (id, entry) = registry.resolve(name).map_err(|unresolved| lost(&unresolved))?;
+async fn show(client: &Client, name: &str, format: OutputFormat) -> CliResult<()> {
+    let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
+    let (id, entry) = registry.resolve(name).map_err(|unresolved| unresolved_error(&unresolved))?;
     let bucket = &document(&registry, id, entry);
-    let others = registry.living(&bucket.name).into_iter().filter(|(other, _)| *other != id);
+    let others = registry.live_entries(&bucket.name).into_iter().filter(|(other, _)| *other != id);
     let others: Vec<String> =
-        others.map(|(other, entry)| document(&registry, other, entry).reach).collect();
+        others.map(|(other, entry)| document(&registry, other, entry).qualified_name).collect();
     let mut nodes = BTreeMap::new();
     for member in client.view().members() {
-        let says = match client.buckets_of(member.id, ANSWER_LIMIT / 5).await {
-            Ok(theirs) => match theirs.entry(id) {
-                Some(known) if known.version == entry.version && !known.dropped => "knows".into(),
-                Some(known) if known.dropped => "dropped".into(),
+        let description = match client.buckets_of(member.id, REQUEST_TIMEOUT / 5).await {
+            Ok(node_registry) => match node_registry.entry(id) {
+                Some(node_entry) if node_entry.version == entry.version && !node_entry.dropped => {
+                    "current".into()
+                }
+                Some(node_entry) if node_entry.dropped => "dropped".into(),
                 Some(_) => "other version".into(),
                 None => "unknown".into(),
             },
             Err(error) => error.to_string(),
         };
-        nodes.insert(member.id.to_string(), says);
+        nodes.insert(member.id.to_string(), description);
     }
-    let deleted = Deleted::of_bucket(client, name).await;
+    let deleted = DeletedDataStats::for_bucket(client, name).await;
     let document = object! {
         schema: "atoll.bucket/v1",
         ..bucket,
-        // what waits to be collected; for operators only
+        // records awaiting garbage collection; operators only
         ?deleted: deleted.as_ref(),
-        // the others that have its name
+        // other buckets with the same name
         others: &others,
-        // per node: knows, older, unknown, or why it did not answer
+        // per node: current, dropped, other version, unknown, or the request error
         nodes: &nodes,
     };
-    let words = said_in_words(&bucket.properties);
-    let plain = format!("{}\t{}\t{}\t{words}", bucket.id, bucket.kind, bucket.n);
-    let deleted = deleted.iter().map(|deleted| format!("\ndeleted     {}", deleted.words()));
-    let said = in_words(bucket, &others, &nodes) + &deleted.collect::<String>();
-    output::answer(format, &document, plain, said);
+    let property_text = format_properties(&bucket.properties);
+    let plain = format!("{}\t{}\t{}\t{property_text}", bucket.id, bucket.kind, bucket.n);
+    let deleted = deleted.iter().map(|deleted| format!("\ndeleted     {}", deleted.summary()));
+    let summary = describe_bucket(bucket, &others, &nodes) + &deleted.collect::<String>();
+    output::print_result(format, &document, plain, summary);
     Ok(())
 }
 
-fn in_words(bucket: &Document, others: &[String], nodes: &BTreeMap<String, String>) -> String {
-    let Document { reach, id, kind, n, generation, properties, .. } = bucket;
-    let says = match properties.is_empty() {
-        true if kind == Kind::Strong.word() => {
-            "nothing: a majority of the owners agrees on each change".into()
+fn describe_bucket(
+    bucket: &BucketDocument,
+    others: &[String],
+    nodes: &BTreeMap<String, String>,
+) -> String {
+    let BucketDocument { qualified_name: reach, id, kind, n, generation, properties, .. } = bucket;
+    let description = match properties.is_empty() {
+        true if kind == Kind::Strong.as_str() => {
+            "none (every request uses a majority of the owners)".into()
         }
-        true => "nothing: requests are as everywhere".into(),
-        false => said_in_words(properties),
+        true => "none (the defaults apply)".into(),
+        false => format_properties(properties),
     };
-    let (knowing, ignorant): (Vec<_>, Vec<_>) =
-        nodes.iter().partition(|(_, says)| *says == "knows");
+    let (current, outdated): (Vec<_>, Vec<_>) =
+        nodes.iter().partition(|(_, description)| *description == "current");
     let mut text = format!(
         "\
 name        {reach}
@@ -436,16 +481,16 @@ id          {id}
 kind        {kind}
 N           {n} (the first owners of each partition)
 generation  {generation}
-says        {says}
-known on    {} of {} nodes",
-        knowing.len(),
+properties  {description}
+applied on  {} of {} nodes",
+        current.len(),
         nodes.len()
     );
-    for (node, says) in ignorant {
-        text += &format!("\n            {node}: {says}");
+    for (node, description) in outdated {
+        text += &format!("\n            {node}: {description}");
     }
     if !others.is_empty() {
-        text += &format!("\nconflict    the same name: {}", others.join(", "));
+        text += &format!("\nconflict    same name as {}", others.join(", "));
     }
     text
 }

@@ -1,8 +1,9 @@
-//! How every change of the ring is made: planned, shown, asked about, committed.
+//! The steps of every topology change: plan, display, confirm and commit.
 //!
-//! The plan is made here, from a view and a wish, by the same code that the cluster judges it with ([`atoll_ring::Plan`]). It
-//! fits that view only: if somebody is faster, the commit is refused and nothing has changed. [`plan`] is what a plan looks
-//! like and what it may cost, [`watch`] waits while partitions move.
+//! The plan is computed here from the current view and the requested change, by the same code that
+//! the cluster validates it with ([`atoll_ring::RebalancePlan`]). It is valid only for that view:
+//! if another change is committed first, the commit is rejected and nothing changes. [`plan`]
+//! displays a plan and estimates its cost, and [`watch`] waits for the partitions to move.
 
 use std::{
     io::{BufRead as _, IsTerminal as _, Write as _},
@@ -11,14 +12,14 @@ use std::{
 };
 
 use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, ProposeError, RequestError, View};
-use atoll_ring::{Command, Epoch, Plan, Rejected, Wish};
+use atoll_ring::{Epoch, MembershipCommand, RebalancePlan, Rejected, TopologyChange};
 use clap::Args;
 use tokio::task::JoinSet;
 
 use crate::{
-    exit::{Exit, Failed, Result},
-    output::{self, Format, object},
-    receipt::{self, Asked},
+    exit::{CliError, CliResult, Exit},
+    output::{self, OutputFormat, object},
+    receipt::{self, RequestClass},
     request,
 };
 
@@ -26,306 +27,342 @@ pub mod change_request;
 pub mod plan;
 pub mod watch;
 
-use plan::Cost;
+use plan::CostEstimate;
 
-/// How a change is committed.
+/// The options for committing a topology change.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub struct Commit {
-    /// Commit without asking
+pub struct CommitOptions {
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,
 
-    /// Stay until everything has moved
+    /// Wait until all partitions have moved
     #[arg(long)]
     pub wait: bool,
 }
 
-/// How long a proposal may take, a change of leaders in between included.
-const PROPOSE_LIMIT: Duration = Duration::from_secs(12);
+/// The timeout of a proposal, which allows for a leader election.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// How long a node may take to answer a question about itself.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// The timeout of a status request to a node.
+pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the members may take to show the view of a change that is committed.
-const VIEW_LIMIT: Duration = Duration::from_secs(5);
+/// The timeout for a committed change to appear in a member's view.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A client with the newest view that anybody has.
-pub async fn connect(cluster: Option<&str>) -> Result<Arc<Client>> {
+/// Connects to the cluster and fetches the newest view that any member has.
+pub async fn connect(cluster: Option<&str>) -> CliResult<Arc<Client>> {
     let client = Arc::new(request::connect(cluster).await?);
-    client.refresh(ANSWER_LIMIT).await;
+    client.refresh(NODE_TIMEOUT).await;
     Ok(client)
 }
 
-/// What each member says of itself; `None`: it does not answer.
+/// Returns the status of each member, or `None` for members that do not respond.
 pub async fn statuses(client: &Arc<Client>, view: &View) -> Vec<(NodeId, Option<NodeStatus>)> {
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     for member in view.members() {
         let (client, node) = (client.clone(), member.id);
-        asked.spawn(async move { (node, client.status(node, ANSWER_LIMIT).await.ok()) });
+        requests.spawn(async move { (node, client.status(node, NODE_TIMEOUT).await.ok()) });
     }
-    let mut statuses = asked.join_all().await;
+    let mut statuses = requests.join_all().await;
     statuses.sort_by_key(|(node, _)| *node);
     statuses
 }
 
-/// Plans a wish, shows what it means, asks, commits it, and stays with it if that is wanted.
-pub async fn make(client: &Arc<Client>, wish: Wish, commit: Commit, format: Format) -> Result<()> {
+/// Plans a topology change, displays it, prompts for confirmation and commits it. Waits for the
+/// data movement if requested.
+pub async fn plan_and_commit(
+    client: &Arc<Client>,
+    topology_change: TopologyChange,
+    commit: CommitOptions,
+    format: OutputFormat,
+) -> CliResult<()> {
     let view = client.view();
     let statuses = statuses(client, &view).await;
-    check_dead(&wish, &statuses)?; // what else is wrong with it matters less
-    let made = Plan::of(&view, &wish).map_err(|why| rejected(&why))?;
-    show_and_commit(client, &view, &made, Stale::PlanAgain, commit, format).await
+    check_dead(&topology_change, &statuses)?; // report this before any other problem with the change
+    let planned =
+        RebalancePlan::new(&view, &topology_change).map_err(|reason| rejected(&reason))?;
+    show_and_commit(client, &view, &planned, StalePlanPolicy::Replan, commit, format).await
 }
 
-/// What to do if the ring has changed between the plan and its commit.
+/// The behavior if the ring changes between planning and committing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stale {
-    /// Plan again: the ring also changes by itself, other voters for one. What was shown to somebody who was asked must
-    /// still be what is committed.
-    PlanAgain,
-    /// It was agreed that this very plan is committed or none.
-    Refuse,
+pub enum StalePlanPolicy {
+    /// Plan again, because the ring also changes automatically, e.g. when voters are replaced. If
+    /// the user confirmed the plan, the new one must have the same moves.
+    Replan,
+    /// Fail, because only this exact plan may be committed.
+    Fail,
 }
 
-/// The same for a plan that was made before.
+/// Displays, confirms and commits an existing plan.
 pub async fn show_and_commit(
     client: &Arc<Client>,
     view: &View,
-    made: &Plan,
-    stale: Stale,
-    commit: Commit,
-    format: Format,
-) -> Result<()> {
+    planned: &RebalancePlan,
+    stale: StalePlanPolicy,
+    commit: CommitOptions,
+    format: OutputFormat,
+) -> CliResult<()> {
     let statuses = statuses(client, view).await;
-    check_dead(&made.wish, &statuses)?;
-    check_started(&made.wish, &statuses)?;
-    let cost = Cost::of(view, made, &statuses);
-    if format == Format::Table {
-        plan::print(view, made, &cost, &statuses);
+    check_dead(&planned.change, &statuses)?;
+    check_started(&planned.change, &statuses)?;
+    let cost = CostEstimate::for_plan(view, planned, &statuses);
+    if format == OutputFormat::Table {
+        plan::print(view, planned, &cost, &statuses);
         println!();
     }
     if !commit.yes {
-        confirm("Commit it?")?;
+        confirm("Commit this change?")?;
     }
-    let epoch = commit_plan(client, made, stale, commit.yes).await?;
-    let change = made.wish.to_string();
-    let shown = plan::in_numbers(made, &cost);
+    let epoch = commit_plan(client, planned, stale, commit.yes).await?;
+    let change = planned.change.to_string();
+    let plan_fields = plan::document(planned, &cost);
     let document = object! {
         schema: "atoll.ring-change/v1",
         cluster: view.cluster().to_string(),
-        // what was committed
+        // the committed change
         change: &change,
         epoch: epoch.0,
-        ..shown,
+        ..plan_fields,
     };
-    let mut said = format!("\x1b[1mcommitted\x1b[0m as epoch {epoch}: {change}");
-    if !commit.wait && !made.moves.is_empty() {
-        said += "\nIt moves by itself from now on.\n  atoll ring moves --watch    shows how far it is\n  \
-                 atoll ring cancel           leaves what has not moved where it is";
+    let mut summary = format!("\x1b[1mcommitted\x1b[0m as epoch {epoch}: {change}");
+    if !commit.wait && !planned.moves.is_empty() {
+        summary += "\nPartitions are moving in the background.\n  atoll ring moves --watch    show \
+                 the progress\n  atoll ring cancel           cancel the remaining moves";
     }
-    output::answer(format, &document, epoch.0, said);
-    client.view_of(epoch, VIEW_LIMIT).await;
-    if commit.wait { watch::until_still(client, &made.wish).await } else { Ok(()) }
+    output::print_result(format, &document, epoch.0, summary);
+    client.wait_for_epoch(epoch, VIEW_TIMEOUT).await;
+    if commit.wait { watch::until_complete(client, &planned.change).await } else { Ok(()) }
 }
 
-/// Commits a plan. `unseen`: nobody was asked about it, so that another one for the same wish will do.
+/// Commits a plan. If `is_unattended` is true, the user did not confirm it, so any new plan for the
+/// same change is acceptable.
 pub async fn commit_plan(
     client: &Arc<Client>,
-    made: &Plan,
-    stale: Stale,
-    unseen: bool,
-) -> Result<Epoch> {
-    let mut plan = made.clone();
-    for _ in 0..PLANS_MAX {
-        let error = match client.propose(&plan.command(), PROPOSE_LIMIT).await {
+    planned: &RebalancePlan,
+    stale: StalePlanPolicy,
+    is_unattended: bool,
+) -> CliResult<Epoch> {
+    let mut plan = planned.clone();
+    for _ in 0..PLAN_ATTEMPTS_MAX {
+        let error = match client.propose(&plan.command(), PROPOSE_TIMEOUT).await {
             Ok(epoch) => return Ok(epoch),
             Err(error) => error,
         };
-        let view = client.refresh(ANSWER_LIMIT).await;
+        let view = client.refresh(NODE_TIMEOUT).await;
         let is_stale = matches!(error, ProposeError::Rejected(_)) && view.epoch() != plan.base;
-        if stale == Stale::Refuse || !is_stale {
-            return Err(not_proposed(&error));
+        if stale == StalePlanPolicy::Fail || !is_stale {
+            return Err(proposal_error(&error));
         }
-        let again = Plan::of(&view, &made.wish).map_err(|why| rejected(&why))?;
-        if !unseen && again.moves != made.moves {
-            return Err(not_proposed(&error));
+        let replanned =
+            RebalancePlan::new(&view, &planned.change).map_err(|reason| rejected(&reason))?;
+        if !is_unattended && replanned.moves != planned.moves {
+            return Err(proposal_error(&error));
         }
-        plan = again;
+        plan = replanned;
     }
-    let what = "the ring changes faster than it can be planned for";
-    Err(Failed::unchanged(what).hint("atoll ring history; then the same again"))
+    let message = "cannot commit the plan: the ring keeps changing";
+    Err(CliError::unchanged(message).hint("check `atoll ring history`, then retry"))
 }
 
-/// The ring changes by itself now and then, and not for long.
-const PLANS_MAX: usize = 5;
+/// The maximum number of planning attempts. Automatic ring changes are rare and brief.
+const PLAN_ATTEMPTS_MAX: usize = 5;
 
-/// Puts a command into the log.
-pub async fn propose(client: &Arc<Client>, command: &Command) -> Result<Epoch> {
-    client.propose(command, PROPOSE_LIMIT).await.map_err(|error| not_proposed(&error))
+/// Appends a command to the membership log.
+pub async fn propose(client: &Arc<Client>, command: &MembershipCommand) -> CliResult<Epoch> {
+    client.propose(command, PROPOSE_TIMEOUT).await.map_err(|error| proposal_error(&error))
 }
 
-/// Waits until a member shows the view of a change that was committed.
-pub async fn view_of(client: &Arc<Client>, epoch: Epoch) -> Result<Arc<View>> {
-    client.view_of(epoch, VIEW_LIMIT).await.ok_or_else(|| {
-        let what = format!("epoch {epoch} is committed, and no member shows it yet");
-        Failed::new(Exit::Timeout, what).hint("atoll status")
+/// Waits until a member reports the view of a committed change.
+pub async fn wait_for_view(client: &Arc<Client>, epoch: Epoch) -> CliResult<Arc<View>> {
+    client.wait_for_epoch(epoch, VIEW_TIMEOUT).await.ok_or_else(|| {
+        let message = format!("epoch {epoch} is committed, but no member has reported it yet");
+        CliError::new(Exit::Timeout, message).hint("atoll status")
     })
 }
 
-/// Why nothing was committed, or nobody knows.
-pub fn not_proposed(error: &ProposeError) -> Failed {
-    let nothing = |exit, why: &dyn std::fmt::Display| {
-        Failed::new(exit, format!("{why}\n  nothing was changed"))
+/// Converts the error of a proposal that was rejected or whose outcome is unknown.
+pub fn proposal_error(error: &ProposeError) -> CliError {
+    let unchanged = |exit, reason: &dyn std::fmt::Display| {
+        CliError::new(exit, format!("{reason}\n  nothing was changed"))
     };
     match error {
-        ProposeError::Rejected(why) => nothing(Exit::Refused, why),
-        ProposeError::Frozen(why) => {
-            let why =
-                if why.contains("frozen") { why.clone() } else { format!("ring frozen: {why}") };
-            nothing(Exit::QuorumNotMet, &why)
-                .hint("atoll status tells who votes and who is missing; reads and writes go on")
+        ProposeError::Rejected(reason) => unchanged(Exit::Refused, reason),
+        ProposeError::Frozen(reason) => {
+            let reason = if reason.contains("frozen") {
+                reason.clone()
+            } else {
+                format!("ring frozen: {reason}")
+            };
+            unchanged(Exit::QuorumNotMet, &reason).hint(
+                "run `atoll status` to see which voters are unreachable; reads and \
+                         writes are not affected",
+            )
         }
-        ProposeError::Removed(why) => nothing(Exit::Removed, why),
-        ProposeError::Unknown(_) => Failed::new(Exit::Timeout, error.to_string())
-            .hint("see whether it was: atoll ring history"),
-        ProposeError::Request(error) => not_asked(error),
+        ProposeError::Removed(reason) => unchanged(Exit::Removed, reason),
+        ProposeError::Unknown(_) => CliError::new(Exit::Timeout, error.to_string())
+            .hint("run `atoll ring history` to see whether the change was committed"),
+        ProposeError::Request(error) => request_error(error),
     }
 }
 
-/// A question about the ring that was not answered.
-pub fn not_asked(error: &RequestError) -> Failed {
+/// Converts the error of a failed administrative request.
+pub fn request_error(error: &RequestError) -> CliError {
     match error {
         RequestError::Failed(failure) if failure.code == ErrorCode::NotPermitted => {
-            Failed::refused(format!("this certificate is none of an operator: {}", failure.detail))
-                .hint("atoll cluster client-cert DIR --name NAME --role operator")
+            CliError::refused(format!(
+                "this command requires an operator certificate: {}",
+                failure.detail
+            ))
+            .hint("atoll cluster client-cert DIR --name NAME --role operator")
         }
-        _ => receipt::failure(Asked::Read, error),
+        _ => receipt::failure(RequestClass::Read, error),
     }
 }
 
-/// A wish that does not fit the ring as it is, with what to type next.
-pub fn rejected(why: &Rejected) -> Failed {
-    let failed = Failed::unchanged(why);
-    match why {
+/// Converts a rejected topology change into an error with a suggested next step.
+pub fn rejected(reason: &Rejected) -> CliError {
+    let failed = CliError::unchanged(reason);
+    match reason {
         Rejected::OtherEpoch { .. } => {
-            failed.hint("plan it again: atoll cluster … --dry-run > FILE")
+            failed.hint("create a new plan: atoll cluster … --dry-run > FILE")
         }
         Rejected::TooFewLeft { .. } => failed.hint(
-            "atoll cluster token --out FILE, then on the new host atoll cluster join FILE; or \
-             atoll cluster replace OLD --with NEW",
+            "add a node with `atoll cluster invite --out FILE` and, on the new host, `atoll \
+                 cluster join FILE`; or run `atoll cluster replace OLD --with NEW`",
         ),
         Rejected::WeightZero { node } => failed
             .hint(format!("atoll cluster alter {node} --weight 1, or atoll cluster leave {node}")),
         Rejected::NoMember { .. } | Rejected::WrongState { .. } | Rejected::StillOwns { .. } => {
             failed.hint("atoll status")
         }
-        Rejected::Replicas { .. } => failed.hint("a number in between, or add nodes first"),
+        Rejected::Replicas { .. } => {
+            failed.hint("choose a number in this range, or add nodes first")
+        }
         Rejected::NothingMoves => failed.hint("atoll ring moves"),
-        // the others name what to type
+        // the other messages already include the next step
         _ => failed,
     }
 }
 
-/// Whom a wish brings, and whom it sends away.
-pub struct Parties {
-    /// Who gets partitions that it did not have.
-    pub comes: Option<NodeId>,
-    /// Who gives away all it has.
-    pub goes: Option<NodeId>,
-    /// The same one, if it is declared dead.
+/// The nodes that a topology change adds or removes.
+pub struct AffectedNodes {
+    /// The node that joins.
+    pub joining: Option<NodeId>,
+    /// The node that leaves.
+    pub leaving: Option<NodeId>,
+    /// The leaving node, if it is declared dead.
     pub dead: Option<NodeId>,
 }
 
-impl Parties {
-    /// Of this wish.
-    pub fn of(wish: &Wish) -> Parties {
-        let (comes, goes, dead) = match wish {
-            Wish::Join { node } => (Some(*node), None, None),
-            Wish::Leave { node } => (None, Some(*node), None),
-            Wish::RemoveDead { node } => (None, Some(*node), Some(*node)),
-            Wish::Replace { old, new, dead } => (Some(*new), Some(*old), dead.then_some(*old)),
-            Wish::Reweight { .. }
-            | Wish::Rezone { .. }
-            | Wish::Replicas { .. }
-            | Wish::Rebalance => (None, None, None),
+impl AffectedNodes {
+    /// Returns the nodes affected by `topology_change`.
+    pub fn for_change(topology_change: &TopologyChange) -> AffectedNodes {
+        let (joining, leaving, dead) = match topology_change {
+            TopologyChange::Join { node } => (Some(*node), None, None),
+            TopologyChange::Leave { node } => (None, Some(*node), None),
+            TopologyChange::RemoveDead { node } => (None, Some(*node), Some(*node)),
+            TopologyChange::Replace { old, new, dead } => {
+                (Some(*new), Some(*old), dead.then_some(*old))
+            }
+            TopologyChange::Reweight { .. }
+            | TopologyChange::Rezone { .. }
+            | TopologyChange::Replicas { .. }
+            | TopologyChange::Rebalance => (None, None, None),
         };
-        Parties { comes, goes, dead }
+        AffectedNodes { joining, leaving, dead }
     }
 }
 
-/// A node that is there is not declared dead: what it alone has acknowledged would be lost.
-pub fn check_dead(wish: &Wish, statuses: &[(NodeId, Option<NodeStatus>)]) -> Result<()> {
-    let Parties { comes, dead: Some(node), .. } = Parties::of(wish) else { return Ok(()) };
-    let next = match comes {
+/// Refuses to declare a reachable node dead, because writes that only it has acknowledged would be
+/// lost.
+pub fn check_dead(
+    topology_change: &TopologyChange,
+    statuses: &[(NodeId, Option<NodeStatus>)],
+) -> CliResult<()> {
+    let AffectedNodes { joining, dead: Some(node), .. } =
+        AffectedNodes::for_change(topology_change)
+    else {
+        return Ok(());
+    };
+    let next = match joining {
         Some(new) => format!("atoll cluster replace {node} --with {new}"),
         None => format!("atoll cluster leave {node}"),
     };
-    let seen = statuses.iter().find_map(|(who, status)| {
+    let evidence = statuses.iter().find_map(|(reporter, status)| {
         let status = status.as_ref()?;
-        match *who == node {
-            true => Some(format!("{node} answers")),
-            false => hears(status, node).then(|| format!("{who} hears {node}")),
+        match *reporter == node {
+            true => Some(format!("{node} is responding")),
+            false => can_reach(status, node).then(|| format!("{reporter} can reach {node}")),
         }
     });
-    match seen {
+    match evidence {
         None => Ok(()),
-        Some(seen) => {
-            let what = format!("{seen}: it is not dead, so let it leave");
-            Err(Failed::unchanged(what).hint(next))
+        Some(evidence) => {
+            let message = format!("{evidence}, so it cannot be removed with --dead");
+            Err(CliError::unchanged(message).hint(next))
         }
     }
 }
 
-/// What moves to a node waits for it: so it runs first.
-fn check_started(wish: &Wish, statuses: &[(NodeId, Option<NodeStatus>)]) -> Result<()> {
-    let Some(node) = Parties::of(wish).comes else { return Ok(()) };
-    if is_heard(node, statuses) {
+/// Checks that the joining node is running, because moves to it would otherwise stall.
+fn check_started(
+    topology_change: &TopologyChange,
+    statuses: &[(NodeId, Option<NodeStatus>)],
+) -> CliResult<()> {
+    let Some(node) = AffectedNodes::for_change(topology_change).joining else { return Ok(()) };
+    if is_reachable(node, statuses) {
         return Ok(());
     }
-    let what = format!("{node} does not answer, and what moves to it would wait for it");
-    Err(Failed::unchanged(what)
-        .hint("start it first, on its host: atolld run --config DIR/node.toml --first-start"))
+    let message = format!("{node} is not responding, so partitions cannot be moved to it");
+    Err(CliError::unchanged(message)
+        .hint("start it on its host first: atolld run --config DIR/node.toml --first-start"))
 }
 
-/// Whether a node answers, or another one hears it.
-pub fn is_heard(node: NodeId, statuses: &[(NodeId, Option<NodeStatus>)]) -> bool {
-    let mut answers = statuses.iter().filter_map(|(who, status)| Some((*who, status.as_ref()?)));
-    answers.any(|(who, status)| who == node || hears(status, node))
+/// Returns true if the node responded or another node can reach it.
+pub fn is_reachable(node: NodeId, statuses: &[(NodeId, Option<NodeStatus>)]) -> bool {
+    let mut responses =
+        statuses.iter().filter_map(|(reporter, status)| Some((*reporter, status.as_ref()?)));
+    responses.any(|(reporter, status)| reporter == node || can_reach(status, node))
 }
 
-fn hears(status: &NodeStatus, node: NodeId) -> bool {
+fn can_reach(status: &NodeStatus, node: NodeId) -> bool {
     status.peers.iter().any(|peer| peer.node == node.0 && peer.up)
 }
 
-/// Asks for a yes.
+/// Prompts for confirmation.
 ///
 /// # Errors
-/// Nobody is there to be asked, or the answer is another.
-pub fn confirm(question: &str) -> Result<()> {
-    let answer = ask(&format!("{question} [y/N] "))?;
+/// Fails if stdin is not a terminal or the user declines.
+pub fn confirm(question: &str) -> CliResult<()> {
+    let answer = prompt(&format!("{question} [y/N] "))?;
     match answer.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Failed::new(Exit::Other, "nothing was changed")),
+        _ => Err(CliError::new(Exit::Other, "aborted; nothing was changed")),
     }
 }
 
-/// Asks for a line.
+/// Prompts for a line of input.
 ///
 /// # Errors
-/// Nobody is there to be asked.
-pub fn ask(question: &str) -> Result<String> {
-    let nobody = || {
-        Failed::refused("there is nobody to ask; nothing was changed").hint("the same with --yes")
+/// Fails if stdin is not a terminal or is closed.
+pub fn prompt(question: &str) -> CliResult<String> {
+    let no_terminal = || {
+        CliError::refused(
+            "confirmation required, but no terminal input is available; nothing was changed",
+        )
+        .hint("rerun with --yes")
     };
     if !std::io::stdin().is_terminal() {
-        return Err(nobody());
+        return Err(no_terminal());
     }
     eprint!("{question}");
-    let _ = std::io::stderr().flush(); // nobody is hurt if it is not seen
+    let _ = std::io::stderr().flush(); // best effort
     let mut line = String::new();
     match std::io::stdin().lock().read_line(&mut line) {
         Ok(1..) => Ok(line),
-        Ok(0) | Err(_) => Err(nobody()),
+        Ok(0) | Err(_) => Err(no_terminal()),
     }
 }
 
@@ -335,7 +372,7 @@ mod tests {
 
     use super::*;
 
-    fn status(node: u32, hears: &[u32]) -> (NodeId, Option<NodeStatus>) {
+    fn status(node: u32, reachable: &[u32]) -> (NodeId, Option<NodeStatus>) {
         let peer = |node: &u32| PeerStatus {
             node: *node,
             up: true,
@@ -343,36 +380,34 @@ mod tests {
             hints: 0,
             reason: String::new(),
         };
-        let peers = hears.iter().map(peer).collect();
+        let peers = reachable.iter().map(peer).collect();
         (NodeId(node), Some(NodeStatus { node, peers, ..NodeStatus::default() }))
     }
 
-    /// Who answers, or is heard by anybody, is not dead. Other wishes ask nobody.
     #[test]
-    fn who_is_alive_is_not_declared_dead() {
-        let dead = Wish::RemoveDead { node: NodeId(2) };
-        let silent = (NodeId(2), None);
-        check_dead(&dead, &[status(1, &[3]), silent.clone()]).unwrap();
-        for statuses in [vec![status(1, &[]), status(2, &[])], vec![status(1, &[2]), silent]] {
+    fn reachable_node_cannot_be_declared_dead() {
+        let dead = TopologyChange::RemoveDead { node: NodeId(2) };
+        let unreachable = (NodeId(2), None);
+        check_dead(&dead, &[status(1, &[3]), unreachable.clone()]).unwrap();
+        for statuses in [vec![status(1, &[]), status(2, &[])], vec![status(1, &[2]), unreachable]] {
             let failed = check_dead(&dead, &statuses).unwrap_err();
             assert_eq!(failed.exit, Exit::Refused);
             assert_eq!(failed.hint.as_deref(), Some("atoll cluster leave n2"), "{failed:?}");
-            let leave = Wish::Leave { node: NodeId(2) };
+            let leave = TopologyChange::Leave { node: NodeId(2) };
             check_dead(&leave, &statuses).unwrap();
         }
-        let replace = Wish::Replace { old: NodeId(2), new: NodeId(4), dead: true };
+        let replace = TopologyChange::Replace { old: NodeId(2), new: NodeId(4), dead: true };
         let failed = check_dead(&replace, &[status(2, &[])]).unwrap_err();
         assert_eq!(failed.hint.as_deref(), Some("atoll cluster replace n2 --with n4"));
     }
 
-    /// The numbers that scripts see: refused, frozen, unknown.
     #[test]
-    fn how_a_proposal_that_failed_ends() {
-        let exit = |error: ProposeError| not_proposed(&error).exit;
+    fn proposal_errors_map_to_exit_codes() {
+        let exit = |error: ProposeError| proposal_error(&error).exit;
         assert_eq!(exit(ProposeError::Rejected("why".into())), Exit::Refused);
         assert_eq!(exit(ProposeError::Frozen("why".into())), Exit::QuorumNotMet);
         assert_eq!(exit(ProposeError::Unknown("why".into())), Exit::Timeout);
-        let frozen = not_proposed(&ProposeError::Frozen("1 of 3 voters reachable".into()));
-        assert!(frozen.what.starts_with("ring frozen: 1 of 3 voters"), "{frozen:?}");
+        let frozen = proposal_error(&ProposeError::Frozen("1 of 3 voters reachable".into()));
+        assert!(frozen.message.starts_with("ring frozen: 1 of 3 voters"), "{frozen:?}");
     }
 }

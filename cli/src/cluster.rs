@@ -1,10 +1,11 @@
-//! `atoll cluster`: a cluster on several machines, its credentials and its members.
+//! `atoll cluster`: credentials, membership, access control and backups of a cluster.
 //!
-//! The credentials lie in a folder that is made once; then it gives out and renews certificates, and talks to no node: what is
-//! made is copied to its host by whoever runs the cluster ([`atoll_pki::cluster`] says what the folder holds). The
-//! members change while the cluster runs: `token` and `join` let nodes in, the wishes in [`crate::change::change_request`] move
-//! data and let nodes go, `recover` is for the day on which most voters are lost. `backup` and [`restore`] are for the
-//! day on which a disk is, or all of them.
+//! The credentials are stored in a cluster directory that `init` creates (see
+//! [`atoll_pki::cluster`]). Certificates are issued and renewed from that directory, and the
+//! operator copies them to the hosts. Membership changes while the cluster runs: `invite` and
+//! `join` add nodes, the commands in [`crate::change::change_request`] move data and remove nodes,
+//! and `recover` handles the loss of the Raft quorum. `backup` and [`restore`] handle the loss of
+//! disks.
 
 use std::{
     net::SocketAddr,
@@ -14,111 +15,111 @@ use std::{
 
 use atoll_client::NodeId;
 use atoll_pki::{
-    Cluster, ClusterError, Plan, Renewed, Valid,
+    ClusterDir, ClusterError, ClusterSpec, RenewedCertificate, ValidityDays,
     cluster::{CLIENT, OPERATOR},
     credentials::PROFILE,
 };
-use atoll_ring::{Member, MemberState, Partitions, Wish};
-use atoll_transport::{Issued, renewal::LOOK_EVERY};
+use atoll_ring::{Member, MemberState, Partitions, TopologyChange};
+use atoll_transport::{IssuedCertificate, renewal::RELOAD_INTERVAL};
 use atoll_wire::{Principal, Role};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use futures_util::FutureExt as _;
 
 use crate::{
-    change::change_request::{AlterArgs, ChangeOptions},
-    ending::Ending,
-    exit::{Failed, Result},
-    output::{self, Format, cells, object},
+    change::change_request::{ChangeOptions, NodeAlterArgs},
+    exit::{CliError, CliResult},
+    expiry::CertificateExpiry,
+    output::{self, OutputFormat, cells, object},
 };
 
 mod access;
 mod backup;
 mod credentials;
+mod current_seeds;
+mod invite;
 mod join;
 mod readdress;
 mod recover;
 mod removals;
 pub mod restore;
 pub mod restore_access;
-mod today;
-mod token;
 
-/// A cluster on several machines: its credentials, its members, and changes of both
+/// Manage cluster membership, certificates, access and backups
 #[derive(Subcommand)]
 #[command(after_help = "\
-Settings and certificates, also while no node runs:
+Configuration and certificates (no running node required):
   atoll cluster init prod --node 10.0.0.1:7400 --node 10.0.0.2:7400 --node 10.0.0.3:7400
   atoll cluster client-cert prod --name alice
-  atoll cluster renew prod n2                then copy prod/n2/node.pem over the old one on n2's host
+  atoll cluster renew prod n2                then copy prod/n2/node.pem to n2's host
   atoll cluster renew prod --all
-  atoll cluster users prod                   who has a certificate, and until when
+  atoll cluster users prod                   list certificates and their expiry dates
 
-Who may do what, while it runs:
+Access control:
   atoll cluster grant alice write carts
   atoll cluster grants
-  atoll cluster revoke alice                 her certificates are good for nothing from now on
+  atoll cluster revoke alice                 revoke all of alice's certificates
 
-Members, while it runs; each change shows its plan and asks:
-  atoll cluster token prod --out n4.join     where the authority's key is; bring n4.join to the new host
+Membership (each change shows its plan and prompts for confirmation):
+  atoll cluster invite prod --out n4.join    on the host with the CA key; copy the file to n4's host
   atoll cluster join n4.join --listen 10.0.0.4:7400 --dir /etc/atoll/n4
-                                             there; says how to start the node, then joins it
-  atoll cluster leave n2                     gives away all it owns, then it is gone
-  atoll cluster leave --dead n2              remove a node that will not come back
-  atoll cluster replace n2 --with n4         n4, which has registered, takes exactly its place
+                                             on n4's host: register the node and add it to the ring
+  atoll cluster leave n2                     move its data to the other nodes and remove it
+  atoll cluster leave --dead n2              remove a node that is permanently lost
+  atoll cluster replace n2 --with n4         move all of n2's partitions to the registered node n4
   atoll cluster alter n2 --weight 3          change its weight, zone or address
   atoll cluster leave n2 --dry-run           show the plan without committing it
-  atoll status                               members, their shares, voters and data movement
+  atoll status                               show members, ownership, voters and data movement
 
-Data:
-  atoll cluster backup /backups/monday       of running nodes
+Backups:
+  atoll cluster backup /backups/monday       back up a running cluster
   atoll cluster restore /backups/monday --config /etc/atoll/n2/node.toml
-                                             one node; a whole cluster, other machines, a testnet: restore --help")]
-pub enum ClusterCommand {
-    /// Make a cluster: authority, secret, first view, a folder for each node, the first two users
+                                             restore one node; see `restore --help` for other cases")]
+pub enum ClusterSubcommand {
+    /// Create the CA, configuration and certificates of a new cluster
     Init(InitArgs),
-    /// Give a user a certificate and a profile
+    /// Issue a client certificate and profile for a user
     ClientCert(ClientCertArgs),
-    /// Sign certificates again; nodes take them without a restart
+    /// Renew certificates; nodes reload them without a restart
     Renew(RenewArgs),
-    /// Who has a certificate, and until when
+    /// List issued certificates and their expiry dates
     Users(access::UsersArgs),
-    /// Let a user do something with buckets
+    /// Grant bucket permissions or roles to a user or role
     #[command(after_help = "\
 Examples:
   atoll cluster grant ann write carts orders
-  atoll cluster grant ann read 'shop-*'           all whose names begin so, those to come as well
-  atoll cluster grant @shop manage 'shop-*'       a role; manage: create, alter and drop them
-  atoll cluster grant ann @shop                   ann has all that the role has
-  atoll cluster ungrant @everybody write '*'      from now on only what was granted
+  atoll cluster grant ann read 'shop-*'           all current and future buckets with this prefix
+  atoll cluster grant @shop manage 'shop-*'       let the role create, alter and drop these buckets
+  atoll cluster grant ann @shop                   add ann to the role
+  atoll cluster ungrant @everybody write '*'      remove the default grant
 
-write includes read, manage includes both. In a new cluster every user may write everywhere. Operators may do
-everything. It holds at once, on every node that can be reached.")]
+write includes read, and manage includes both. In a new cluster, every user can write to every
+bucket. Operators have all permissions. A grant takes effect immediately on all reachable nodes.")]
     Grant(access::GrantArgs),
-    /// Take away what was granted
+    /// Remove bucket permissions or roles from a user or role
     #[command(after_help = "\
 Examples:
   atoll cluster ungrant ann write carts
   atoll cluster ungrant ann @shop")]
     Ungrant(access::GrantArgs),
-    /// Who may do what
+    /// List grants and revocations
     #[command(after_help = "\
 Examples:
   atoll cluster grants
   atoll cluster grants ann
 
-Whoever is no operator is shown their own grants.")]
+Users who are not operators see only their own grants.")]
     Grants {
-        /// Only of this user or role
-        who: Option<Principal>,
-        /// After a restore: accept these grants and revocations, and serve users again
-        #[arg(long, conflicts_with = "who")]
+        /// Show only the grants of this user or role
+        principal: Option<Principal>,
+        /// Accept the grants and revocations after a restore, and resume serving users
+        #[arg(long, conflicts_with = "principal")]
         confirm: bool,
     },
     /// Revoke certificates and close their connections
     Revoke(access::RevokeArgs),
-    /// Let one node in: write the file with which it joins
-    Token(token::TokenArgs),
-    /// Make this host a node, with a file from `token`; or let a registered node have its share
+    /// Invite a new node and write its join file
+    Invite(invite::InviteArgs),
+    /// Add a node to the cluster, using a join file from `invite`
     Join(join::JoinArgs),
     /// Remove a node after moving its data to the others
     #[command(after_help = "\
@@ -126,13 +127,14 @@ Examples:
   atoll cluster leave n2 --wait
   atoll cluster leave --dead n2
 
-The node serves requests until all its data has moved. Then it is removed, its process exits, and its ID is
-never reused. The change is refused if fewer nodes than replicas would remain.
+The node serves requests until all its data has moved. It is then removed, its process exits, and
+its ID is never reused. The change is rejected if fewer nodes than replicas would remain.
 
-With --dead, the other nodes rebuild its partitions from their own replicas, and writes that only this node
-had acknowledged are lost. This is refused while the node is reachable. If it comes back, it is told to stop.")]
+With --dead, the other nodes rebuild its partitions from their own replicas, and writes that only
+this node had acknowledged are lost. This is rejected while the node is reachable. If the node
+returns, it shuts down.")]
     Leave {
-        /// The node, e.g. n2
+        /// Node to remove, e.g. n2
         node: NodeId,
         /// The node is permanently lost; do not wait for it to hand off its data
         #[arg(long)]
@@ -141,16 +143,16 @@ had acknowledged are lost. This is refused while the node is reachable. If it co
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Replace a node with one that has registered
+    /// Replace a node with a newly registered one
     #[command(after_help = "\
 Examples:
   atoll cluster join n6.join --listen 10.0.0.6:7400 --dir /etc/atoll/n6 --later     on the new host
   atoll cluster replace n2 --with n6
-  atoll cluster replace n2 --with n6 --dead                                         n2 does not come back")]
+  atoll cluster replace n2 --with n6 --dead                                         if n2 is lost")]
     Replace {
-        /// The node to remove, e.g. n2
+        /// Node to remove, e.g. n2
         old: NodeId,
-        /// The node that takes its place, registered with `atoll cluster join FILE --later`
+        /// Replacement node, registered with `atoll cluster join FILE --later`
         #[arg(long = "with", value_name = "NEW")]
         new: NodeId,
         /// The old node is permanently lost; do not wait for it to hand off its data
@@ -172,8 +174,8 @@ moves, and clients learn the new address automatically. A majority of the voters
 
 If all addresses change at once, edit node.toml and view.json on each host instead (only node.toml for a
 single node), and set ATOLL_SEEDS=IP:PORT for clients. The addresses of a testnet cannot be changed.")]
-    Alter(AlterArgs),
-    /// Even out the placement of data, or change the number of replicas
+    Alter(NodeAlterArgs),
+    /// Rebalance partitions, or change the number of replicas
     #[command(after_help = "\
 Examples:
   atoll cluster rebalance                    e.g. after a cancelled change
@@ -181,7 +183,7 @@ Examples:
 
 Existing buckets keep their number of copies; additional owners are used by buckets with a higher N.")]
     Rebalance {
-        /// The new number of owners of each partition: from the initial number to the number of nodes
+        /// New number of owners per partition, between the initial number and the number of nodes
         #[arg(long, value_name = "N")]
         replicas: Option<u8>,
         /// The options of the change.
@@ -190,120 +192,123 @@ Existing buckets keep their number of copies; additional owners are used by buck
     },
     /// Take a consistent backup of a running cluster, or verify a backup
     Backup(backup::BackupArgs),
-    /// Make nodes of a backup: one, all, or a testnet
+    /// Restore a node, a cluster or a testnet from a backup
     Restore(restore::RestoreArgs),
-    /// Write the credentials of a cluster once more, for nodes that are restored at other addresses
+    /// Reissue credentials for restoring a cluster at new addresses
     Credentials(credentials::CredentialsArgs),
-    /// Most voters are lost for good: go on from what one node knows
+    /// Recover from the permanent loss of the Raft quorum
     Recover(recover::RecoverArgs),
 }
 
-/// What a new cluster shall be.
+/// The arguments of `atoll cluster init`.
 #[derive(Args)]
 #[command(after_help = "\
 Example:
-  atoll cluster init prod --node 10.0.0.1:7400,zone=a --node 10.0.0.2:7400,zone=b --node n7=10.0.0.3:7400,zone=c
+  atoll cluster init prod --node 10.0.0.1:7400,zone=a --node 10.0.0.2:7400,zone=b \\
+      --node n7=10.0.0.3:7400,zone=c
 
-Addresses are UDP and are those by which the nodes reach each other; names are not looked up. Nodes without a
-name are n1, n2 and so on by their place. Partitions cannot be changed later; nodes come and go, and move
-(`atoll cluster token`, `join`, `leave`, `alter`).")]
+Give each node the UDP address at which the other nodes reach it. Host names are not resolved.
+Unnamed nodes are named n1, n2, ... by position. The number of partitions cannot be changed later,
+but the nodes can (see `atoll cluster invite`, `join`, `leave` and `alter`).")]
 pub struct InitArgs {
-    /// The folder to make; it must be empty or not there
+    /// Cluster directory to create; must be empty or not exist
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
-    folder: PathBuf,
+    dir: PathBuf,
 
-    /// A node; repeat it for each
+    /// Initial node; repeat for each node
     #[arg(long = "node", value_name = "[NAME=]IP:PORT[,zone=ZONE][,weight=N]", required = true)]
     nodes: Vec<NodeArg>,
 
-    /// Copies of each key
+    /// Number of replicas of each key
     #[arg(long, value_name = "N", default_value_t = 3)]
     replicas: u8,
 
-    /// Partitions of the ring, a power of two
+    /// Number of ring partitions; must be a power of two
     #[arg(long, value_name = "Q", default_value_t = Partitions::DEFAULT.count())]
     partitions: u32,
 
-    /// How many days the first certificates are good
+    /// Validity of the initial certificates in days
     #[arg(long, value_name = "DAYS", default_value_t = 365)]
     days: u32,
 
-    /// If a replica is unreachable after a node's start: `serve` trusts the node's disk, `wait` keeps
-    /// it out of strong and strict quorums. Written to each node.toml
+    /// Behavior if a replica is unreachable when a node starts: `serve` trusts the node's disk,
+    /// `wait` keeps the node out of strong and strict quorums. Written to each node.toml
     #[arg(long, value_name = "serve|wait", default_value_t)]
     unverified_start: atoll_node::UnverifiedStart,
 }
 
-/// A new user.
+/// The arguments of `atoll cluster client-cert`.
 #[derive(Args)]
 #[command(after_help = "\
 Example:
   atoll cluster client-cert prod --name alice
   atoll get greeting --cluster prod/users/alice/profile.toml
 
-The folder it makes is all that the user needs; hand it over on a way that nobody can read. What she may do is said
-while the cluster runs (`atoll cluster grant`), and so is that a certificate was stolen (`atoll cluster revoke`).
+The output directory contains everything that the user needs; transfer it over a secure channel.
+Set permissions with `atoll cluster grant`, and revoke a certificate with `atoll cluster revoke`.
 
-Its profile names the nodes that there are now: they are asked. If none answers, it names those that are known
-from DIR. Each use of a profile brings it up to date, unless the file is read-only.")]
+The profile lists the addresses of the current members or, if no node responds, the addresses
+recorded in DIR. Clients update the profile whenever they connect, unless the file is read-only.")]
 pub struct ClientCertArgs {
-    /// The folder of the cluster
+    /// Cluster directory
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
-    folder: PathBuf,
+    dir: PathBuf,
 
-    /// Who it is for; grants are given to this name
+    /// User name, to which grants refer
     #[arg(long)]
     name: String,
 
-    /// What the user may do
+    /// Role of the user
     #[arg(long, value_enum, default_value_t)]
     role: UserRole,
 
-    /// How many days it is good
+    /// Validity of the certificate in days
     #[arg(long, value_name = "DAYS", default_value_t = 90)]
     days: u32,
 
-    /// Where to write it [default: DIR/users/NAME]
+    /// Output directory [default: DIR/users/NAME]
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     out: Option<PathBuf>,
 }
 
-/// Whose certificates are signed again.
+/// The arguments of `atoll cluster renew`.
 #[derive(Args)]
 #[command(after_help = "\
-Each certificate is replaced in its place, with the same names and the same key: the key need not be here, and
-nothing secret has to be copied. A node looks at its files every two seconds, so copying the new certificate
-over the old one is all. It checks the new one and keeps the old if it is of no use; `atoll status` says so.
-With --new-keys the key is replaced as well; copy the key first, then the certificate.")]
-pub struct RenewArgs {
-    /// The folder of the cluster
-    #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
-    folder: PathBuf,
+Each certificate is replaced in place with one for the same names and key. The private key is not
+needed, and no secret has to be copied. Copy the new certificate over the old one on the node's
+host; the node checks its files every two seconds. If the new certificate is invalid, the node keeps
+the old one and `atoll status` shows a warning.
 
-    /// Nodes, such as n2, and users, such as client
+With --new-keys, the key is also replaced. Copy the key first, then the certificate.")]
+pub struct RenewArgs {
+    /// Cluster directory
+    #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
+    dir: PathBuf,
+
+    /// Nodes (e.g. n2) and users (e.g. client) to renew
     #[arg(value_name = "NAME")]
     names: Vec<String>,
 
-    /// All nodes and users in the folder
+    /// Renew all nodes and users in the cluster directory
     #[arg(long, conflicts_with = "names")]
     all: bool,
 
-    /// How many days from now they are good
+    /// Validity of the new certificates in days
     #[arg(long, value_name = "DAYS", default_value_t = 365)]
     days: u32,
 
-    /// Make new keys too: somebody may have seen the old ones
+    /// Also generate new keys, e.g. if the old ones may be compromised
     #[arg(long)]
     new_keys: bool,
 }
 
-/// What a user may do.
+/// The role in a user's certificate.
 #[derive(Clone, Copy, Default, ValueEnum)]
 enum UserRole {
-    /// What was granted
+    /// Only the granted permissions
     #[default]
     Client,
-    /// Everything
+    /// All permissions
     Operator,
 }
 
@@ -316,7 +321,7 @@ impl UserRole {
     }
 }
 
-/// A node as it stands on the command line.
+/// A parsed `--node` argument.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct NodeArg {
     id: Option<NodeId>,
@@ -328,7 +333,7 @@ struct NodeArg {
 impl std::str::FromStr for NodeArg {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> CliResult<Self, String> {
         let mut parts = text.split(',');
         let first = parts.next().unwrap_or_default();
         let (id, address) = match first.split_once('=') {
@@ -339,7 +344,8 @@ impl std::str::FromStr for NodeArg {
         };
         let address = address.parse().map_err(|_| {
             format!(
-                "{address:?} is not IP:PORT, such as 10.0.0.1:7400 or [fd00::1]:7400; names are not looked up"
+                "invalid address {address:?}: expected IP:PORT, e.g. 10.0.0.1:7400 or \
+                     [fd00::1]:7400; host names are not resolved"
             )
         })?;
         let mut node = NodeArg { id, address, zone: "z1".into(), weight: 1 };
@@ -347,11 +353,12 @@ impl std::str::FromStr for NodeArg {
             match part.split_once('=') {
                 Some(("zone", zone)) if !zone.is_empty() => node.zone = zone.to_owned(),
                 Some(("weight", weight)) => {
-                    node.weight =
-                        weight.parse().map_err(|_| format!("weight={weight} is no number"))?;
+                    node.weight = weight
+                        .parse()
+                        .map_err(|_| format!("weight={weight} is not a valid number"))?;
                 }
                 Some(_) | None => {
-                    return Err(format!("{part:?}: after the address come zone=ZONE and weight=N"));
+                    return Err(format!("invalid option {part:?}: expected zone=ZONE or weight=N"));
                 }
             }
         }
@@ -359,68 +366,91 @@ impl std::str::FromStr for NodeArg {
     }
 }
 
-impl ClusterCommand {
-    /// Whether it talks to nodes, so that it matters to which.
-    pub fn talks(&self) -> bool {
+impl ClusterSubcommand {
+    /// Returns true if the command connects to a cluster, so that `--cluster` applies.
+    pub fn connects(&self) -> bool {
         !matches!(
             self,
-            ClusterCommand::Init(_)
-                | ClusterCommand::Renew(_)
-                | ClusterCommand::Credentials(_)
-                | ClusterCommand::Restore(_)
+            ClusterSubcommand::Init(_)
+                | ClusterSubcommand::Renew(_)
+                | ClusterSubcommand::Credentials(_)
+                | ClusterSubcommand::Restore(_)
         )
     }
 }
 
 /// Runs the command.
-pub async fn run(command: ClusterCommand, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(
+    command: ClusterSubcommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     match command {
-        ClusterCommand::Init(args) => init(args, format),
-        ClusterCommand::ClientCert(args) => client_cert(args, cluster, format).boxed_local().await,
-        ClusterCommand::Renew(args) => renew(args, cluster, format).boxed_local().await,
-        ClusterCommand::Users(args) => access::users(args, cluster, format).boxed_local().await,
-        ClusterCommand::Grant(args) => access::grant(args, cluster, format).boxed_local().await,
-        ClusterCommand::Ungrant(args) => access::ungrant(args, cluster, format).boxed_local().await,
-        ClusterCommand::Grants { confirm: true, .. } => {
+        ClusterSubcommand::Init(args) => init(args, format),
+        ClusterSubcommand::ClientCert(args) => {
+            client_cert(args, cluster, format).boxed_local().await
+        }
+        ClusterSubcommand::Renew(args) => renew(args, cluster, format).boxed_local().await,
+        ClusterSubcommand::Users(args) => access::users(args, cluster, format).boxed_local().await,
+        ClusterSubcommand::Grant(args) => access::grant(args, cluster, format).boxed_local().await,
+        ClusterSubcommand::Ungrant(args) => {
+            access::ungrant(args, cluster, format).boxed_local().await
+        }
+        ClusterSubcommand::Grants { confirm: true, .. } => {
             access::confirm(cluster, format).boxed_local().await
         }
-        ClusterCommand::Grants { who, .. } => {
-            access::show(who, cluster, format).boxed_local().await
+        ClusterSubcommand::Grants { principal, .. } => {
+            access::show(principal, cluster, format).boxed_local().await
         }
-        ClusterCommand::Revoke(args) => access::revoke(args, cluster, format).boxed_local().await,
-        ClusterCommand::Token(args) => token::run(args, cluster, format).boxed_local().await,
-        ClusterCommand::Join(args) => join::run(args, cluster, format).boxed_local().await,
-        ClusterCommand::Leave { node, dead, options } => {
-            let wish = if dead { Wish::RemoveDead { node } } else { Wish::Leave { node } };
-            options.apply(wish, cluster, format).boxed_local().await
+        ClusterSubcommand::Revoke(args) => {
+            access::revoke(args, cluster, format).boxed_local().await
         }
-        ClusterCommand::Replace { old, new, dead, options } => {
-            options.apply(Wish::Replace { old, new, dead }, cluster, format).boxed_local().await
+        ClusterSubcommand::Invite(args) => invite::run(args, cluster, format).boxed_local().await,
+        ClusterSubcommand::Join(args) => join::run(args, cluster, format).boxed_local().await,
+        ClusterSubcommand::Leave { node, dead, options } => {
+            let topology_change = if dead {
+                TopologyChange::RemoveDead { node }
+            } else {
+                TopologyChange::Leave { node }
+            };
+            options.apply(topology_change, cluster, format).boxed_local().await
         }
-        ClusterCommand::Alter(AlterArgs { node, address: Some(address), options, .. }) => {
+        ClusterSubcommand::Replace { old, new, dead, options } => {
+            options
+                .apply(TopologyChange::Replace { old, new, dead }, cluster, format)
+                .boxed_local()
+                .await
+        }
+        ClusterSubcommand::Alter(NodeAlterArgs {
+            node, address: Some(address), options, ..
+        }) => {
             readdress::run(node, address, options.commit.yes, cluster, format).boxed_local().await
         }
-        ClusterCommand::Alter(args) => {
-            args.options.apply(args.wish()?, cluster, format).boxed_local().await
+        ClusterSubcommand::Alter(args) => {
+            args.options.apply(args.topology_change()?, cluster, format).boxed_local().await
         }
-        ClusterCommand::Rebalance { replicas, options } => {
-            let wish = replicas.map_or(Wish::Rebalance, |replicas| Wish::Replicas { replicas });
-            options.apply(wish, cluster, format).boxed_local().await
+        ClusterSubcommand::Rebalance { replicas, options } => {
+            let topology_change = replicas.map_or(TopologyChange::Rebalance, |replicas| {
+                TopologyChange::Replicas { replicas }
+            });
+            options.apply(topology_change, cluster, format).boxed_local().await
         }
-        ClusterCommand::Backup(args) => backup::run(args, cluster, format).boxed_local().await,
-        ClusterCommand::Restore(args) => restore::run(args, format).boxed_local().await,
-        ClusterCommand::Credentials(args) => credentials::run(args, format),
-        ClusterCommand::Recover(args) => recover::run(&args, cluster, format).boxed_local().await,
+        ClusterSubcommand::Backup(args) => backup::run(args, cluster, format).boxed_local().await,
+        ClusterSubcommand::Restore(args) => restore::run(args, format).boxed_local().await,
+        ClusterSubcommand::Credentials(args) => credentials::run(args, format),
+        ClusterSubcommand::Recover(args) => {
+            recover::run(&args, cluster, format).boxed_local().await
+        }
     }
 }
 
-fn init(args: InitArgs, format: Format) -> Result<()> {
-    let InitArgs { folder, nodes, replicas, partitions, days, unverified_start } = args;
-    let partitions = Partitions::new(partitions).map_err(Failed::refused)?;
-    let valid = Valid::days(days)?;
+fn init(args: InitArgs, format: OutputFormat) -> CliResult<()> {
+    let InitArgs { dir, nodes, replicas, partitions, days, unverified_start } = args;
+    let partitions = Partitions::new(partitions).map_err(CliError::refused)?;
+    let valid = ValidityDays::days(days)?;
     let members = members(nodes);
-    let plan = Plan { members, replicas, partitions, valid };
-    let (cluster, warnings) = Cluster::create(&folder, plan)?;
+    let plan = ClusterSpec { members, replicas, partitions, validity: valid };
+    let (cluster, warnings) = ClusterDir::create(&dir, plan)?;
     cluster.add_node_setting("unverified_start", &unverified_start.to_string())?;
     warnings.into_iter().for_each(output::warn);
     let expires = expires_in(days);
@@ -430,24 +460,24 @@ fn init(args: InitArgs, format: Format) -> Result<()> {
             node: member.id.to_string(),
             address: member.address.to_string(),
             zone: &member.zone,
-            directory: cluster.node_folder(member.id),
+            directory: cluster.node_dir(member.id),
         }
     });
     let document = object! {
         schema: "atoll.cluster-init/v1",
         cluster: view.cluster().to_string(),
-        directory: &folder,
+        directory: &dir,
         expires: &expires,
         nodes: nodes.collect::<Vec<_>>(),
         users: [OPERATOR, CLIENT].map(|name| object! {
             name,
-            profile: cluster.user_folder(name).join(PROFILE),
+            profile: cluster.user_dir(name).join(PROFILE),
         }),
     };
-    if format == Format::Table {
+    if format == OutputFormat::Table {
         println!(
-            "\x1b[1mmade {}\x1b[0m, cluster {}: {} copies of each key, {} partitions\n",
-            folder.display(),
+            "\x1b[1mcreated {}\x1b[0m, cluster {}: {} replicas, {} partitions\n",
+            dir.display(),
             view.cluster(),
             view.replicas(),
             view.partitions().count()
@@ -455,137 +485,150 @@ fn init(args: InitArgs, format: Format) -> Result<()> {
     }
     let rows = view.members().iter().map(|member| {
         let Member { id, address, zone, .. } = member;
-        cells![id, address, zone, cluster.node_folder(*id).display()]
+        cells![id, address, zone, cluster.node_dir(*id).display()]
     });
-    let beneath = what_next(&cluster, &folder, &expires);
-    output::table(format, &document, &["NODE", "ADDRESS", "ZONE", "FOLDER"], rows, &beneath);
+    let footer = next_steps(&cluster, &dir, &expires);
+    output::table(format, &document, &["NODE", "ADDRESS", "ZONE", "DIRECTORY"], rows, &footer);
     Ok(())
 }
 
-fn what_next(cluster: &Cluster, folder: &Path, expires: &str) -> String {
+fn next_steps(cluster: &ClusterDir, cluster_dir: &Path, expires: &str) -> String {
     let first = &cluster.view().members()[0];
     let profile =
-        |user: &str| absolute(&cluster.user_folder(user).join(PROFILE)).display().to_string();
+        |user: &str| absolute(&cluster.user_dir(user).join(PROFILE)).display().to_string();
     format!(
         "
-Next:
-  1. Copy atolld, atoll and each folder to its host, so that only the node's user can read the folder:
+Next steps:
+  1. Copy atolld, atoll and each node directory to its host. Only the node's user may read it:
        ssh {ip} mkdir -p /etc/atoll
        scp -rp {folder} {ip}:/etc/atoll/
-  2. Start the node there. With --first-start this once, later without it:
+  2. Start each node. Pass --first-start only the first time:
        atolld run --config /etc/atoll/{node}/node.toml --first-start
-  3. Ask them how they are:
+  3. Check the cluster:
        export ATOLL_CLUSTER={operator}
        atoll status
-     Who only reads and writes takes {client}
-     Every user may write in every bucket until you say otherwise: atoll cluster grant --help
+     Applications that only read and write should use {client}
+     By default, every user can write to every bucket; see `atoll cluster grant --help`.
 
-Take \x1b[1m{key}\x1b[0m off this machine and keep it safe: whoever has it can make nodes and operators of
-this cluster. It is needed only to give out and renew certificates. They expire on {expires};
-`atoll status` speaks of it 30 days before:
+Move \x1b[1m{key}\x1b[0m to secure offline storage: it can issue node and operator certificates
+for this cluster. It is needed only to issue and renew certificates. They expire on {expires};
+`atoll status` warns 30 days in advance. To renew them:
        atoll cluster renew {dir} --all",
-        folder = cluster.node_folder(first.id).display(),
+        folder = cluster.node_dir(first.id).display(),
         ip = first.address.ip(),
         node = first.id,
         operator = profile(OPERATOR),
         client = profile(CLIENT),
         key = cluster.authority_key().display(),
-        dir = folder.display(),
+        dir = cluster_dir.display(),
     )
 }
 
-async fn client_cert(args: ClientCertArgs, cluster: Option<&str>, format: Format) -> Result<()> {
-    let ClientCertArgs { folder, name, role, days, out } = args;
-    let valid = Valid::days(days)?;
-    let credentials = Cluster::open(&folder)?;
+async fn client_cert(
+    args: ClientCertArgs,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let ClientCertArgs { dir, name, role, days, out } = args;
+    let valid = ValidityDays::days(days)?;
+    let credentials = ClusterDir::open(&dir)?;
     let issue = || Ok(credentials.issue_user(&name, role.roles(), valid, out.as_deref())?);
-    let made = today::issue_and_try(&credentials, cluster, issue).await?;
-    let (profile, expires) = (made.join(PROFILE), expires_in(days));
+    let user_dir = current_seeds::issue_and_try(&credentials, cluster, issue).await?;
+    let (profile, expires) = (user_dir.join(PROFILE), expires_in(days));
     let document = object! {
         schema: "atoll.cluster-client-cert/v1",
         name,
         profile: &profile,
         expires: &expires,
     };
-    let said = format!(
-        "made {}, good until {expires}\n  export ATOLL_CLUSTER={}",
-        made.display(),
+    let summary = format!(
+        "created {}, valid until {expires}\n  export ATOLL_CLUSTER={}",
+        user_dir.display(),
         absolute(&profile).display()
     );
-    output::answer(format, &document, format!("{}\t{expires}", profile.display()), said);
+    output::print_result(format, &document, format!("{}\t{expires}", profile.display()), summary);
     Ok(())
 }
 
-async fn renew(args: RenewArgs, at: Option<&str>, format: Format) -> Result<()> {
-    let RenewArgs { folder, names, all, days, new_keys } = args;
-    let valid = Valid::days(days)?;
-    let cluster = Cluster::open(&folder)?;
+async fn renew(args: RenewArgs, profile_name: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let RenewArgs { dir, names, all, days, new_keys } = args;
+    let valid = ValidityDays::days(days)?;
+    let cluster = ClusterDir::open(&dir)?;
     let names = if all { cluster.names()? } else { names };
     if names.is_empty() {
-        let known = cluster.names()?.join(", ");
-        return Err(Failed::refused("whose certificate? Name nodes or users, or say --all")
-            .hint(format!("there are {known}")));
+        let available = cluster.names()?.join(", ");
+        return Err(CliError::refused(
+            "no certificates selected: specify nodes or users, or pass --all",
+        )
+        .hint(format!("available names: {available}")));
     }
     let issued = cluster.issued()?;
-    let has_users =
-        issued.iter().any(|one| !one.roles.contains(Role::Node) && names.contains(&one.name));
-    if (has_users || new_keys) && access::access_of(&cluster, at).await.is_none() {
+    let has_users = issued.iter().any(|certificate| {
+        !certificate.roles.contains(Role::Node) && names.contains(&certificate.name)
+    });
+    if (has_users || new_keys) && access::fetch_access(&cluster, profile_name).await.is_none() {
         output::warn(
-            "the cluster does not answer, so only the revocations recorded in this folder are \
-             known; check `atoll cluster users` before you hand these certificates out",
+            "the cluster is unreachable, so only the revocations recorded in this directory \
+                 are known; check `atoll cluster users` before you distribute these certificates",
         );
     }
     let access = removals::load_near(&cluster.authority_key(), cluster.view().cluster());
-    let is_revoked = |one: &Issued| one.is_revoked(&access);
-    // whoever else has the key of somebody who was revoked would be let in again
-    let last = |name: &String| issued.iter().rfind(|one| one.name == *name);
-    let (kept_out, names): (Vec<String>, Vec<String>) =
+    let is_revoked = |certificate: &IssuedCertificate| certificate.is_revoked(&access);
+    // renewing a revoked certificate with the same key would readmit anyone who stole that key
+    let last = |name: &String| issued.iter().rfind(|certificate| certificate.name == *name);
+    let (skipped, names): (Vec<String>, Vec<String>) =
         names.iter().cloned().partition(|name| !new_keys && last(name).is_some_and(is_revoked));
-    for name in &kept_out {
+    for name in &skipped {
         output::warn(format!(
-            "{name} was revoked, and is not renewed but with another key: atoll cluster renew {} {name} --new-keys",
-            folder.display()
+            "skipping {name}: a revoked certificate can be renewed only with a new key: \
+                 atoll cluster renew {} {name} --new-keys",
+            dir.display()
         ));
     }
     let renewed = cluster.renew(&names, valid, new_keys)?;
-    let date = |one: &Renewed| Ending::at(one.expires).date();
-    let documents = renewed.iter().map(|one| {
+    let date = |certificate: &RenewedCertificate| CertificateExpiry::at(certificate.expires).date();
+    let documents = renewed.iter().map(|certificate| {
         object! {
-            name: &one.name,
-            certificate: &one.certificate,
-            ?key: one.key.as_ref(),
-            expires: date(one),
+            name: &certificate.name,
+            certificate: &certificate.certificate,
+            ?key: certificate.key.as_ref(),
+            expires: date(certificate),
         }
     });
     let document =
         object! { schema: "atoll.cluster-renew/v1", renewed: documents.collect::<Vec<_>>() };
-    let rows = renewed.iter().map(|one| cells![one.name, date(one), one.certificate.display()]);
-    let order = match new_keys {
+    let rows = renewed.iter().map(|certificate| {
+        cells![certificate.name, date(certificate), certificate.certificate.display()]
+    });
+    let instructions = match new_keys {
         true => "Copy each key to its host, then the certificate",
-        false => "The keys are the old ones. Copy each certificate over the old one on its host",
+        false => "The keys are unchanged. Copy each certificate over the old one on its host",
     };
-    let within = LOOK_EVERY.as_secs();
-    let mut beneath =
-        format!("\n{order}; a running node takes it within {within} s, without a restart.");
-    let still_good = issued.iter().filter(|one| one.until > SystemTime::now() && !is_revoked(one));
-    for old in still_good.filter(|old| new_keys && names.contains(&old.name)) {
-        beneath += &format!(
-            "\nWho has the old key of {} is let in until {}. When the new one is in use: atoll cluster revoke {}",
+    let reload_seconds = RELOAD_INTERVAL.as_secs();
+    let mut footer =
+        format!("\n{instructions}; a running node reloads it within {reload_seconds} s.");
+    let still_valid = issued
+        .iter()
+        .filter(|certificate| certificate.until > SystemTime::now() && !is_revoked(certificate));
+    for old in still_valid.filter(|old| new_keys && names.contains(&old.name)) {
+        footer += &format!(
+            "\nThe old key of {} remains valid until {}. Once the new one is in use, run: \
+                 atoll cluster revoke {}",
             old.name,
-            Ending::at(old.until).date(),
+            CertificateExpiry::at(old.until).date(),
             old.serial
         );
     }
-    output::table(format, &document, &["NAME", "EXPIRES", "CERTIFICATE"], rows, &beneath);
+    output::table(format, &document, &["NAME", "EXPIRES", "CERTIFICATE"], rows, &footer);
     Ok(())
 }
 
-/// Nodes without a name take the number of their place.
+/// Converts the `--node` arguments into members. Unnamed nodes are numbered by position.
 fn members(nodes: Vec<NodeArg>) -> Vec<Member> {
     (1..)
         .zip(nodes)
-        .map(|(place, node)| Member {
-            id: node.id.unwrap_or(NodeId(place)),
+        .map(|(position, node)| Member {
+            id: node.id.unwrap_or(NodeId(position)),
             incarnation: 0,
             address: node.address,
             zone: node.zone,
@@ -595,18 +638,18 @@ fn members(nodes: Vec<NodeArg>) -> Vec<Member> {
         .collect()
 }
 
-/// For a variable that is read in other folders too.
+/// Makes a path absolute, so that it can be used from any working directory.
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 fn expires_in(days: u32) -> String {
-    Ending::at(SystemTime::now() + Duration::from_secs(u64::from(days) * 86_400)).date()
+    CertificateExpiry::at(SystemTime::now() + Duration::from_secs(u64::from(days) * 86_400)).date()
 }
 
-impl From<ClusterError> for Failed {
+impl From<ClusterError> for CliError {
     fn from(error: ClusterError) -> Self {
-        Failed::refused(&error).hint_if(error.hint())
+        CliError::refused(&error).hint_if(error.hint())
     }
 }
 
@@ -614,17 +657,16 @@ impl From<ClusterError> for Failed {
 mod tests {
     use super::*;
 
-    /// A node on the command line: what may be left out, and what is refused with what it should be.
     #[test]
-    fn nodes_on_the_command_line() {
+    fn node_argument_is_parsed_with_defaults_or_rejected() {
         let parse = |text: &str| text.parse::<NodeArg>();
         let node = parse("10.0.0.1:7400").unwrap();
         assert_eq!((node.id, &*node.zone, node.weight), (None, "z1", 1));
         let node = parse("n7=[fd00::1]:7400,weight=3,zone=east").unwrap();
         assert_eq!((node.id, &*node.zone, node.weight), (Some(NodeId(7)), "east", 3));
-        for (text, word) in [
+        for (text, label) in [
             ("10.0.0.1", "IP:PORT"),
-            ("host1:7400", "names are not looked up"),
+            ("host1:7400", "host names are not resolved"),
             ("", "IP:PORT"),
             ("seven=10.0.0.1:7400", "seven"),
             ("10.0.0.1:7400,rack=7", "rack=7"),
@@ -632,7 +674,7 @@ mod tests {
             ("10.0.0.1:7400,weight=much", "weight=much"),
         ] {
             let error = parse(text).unwrap_err();
-            assert!(error.contains(word), "{error:?} does not speak of {word}");
+            assert!(error.contains(label), "{error:?} does not mention {label}");
         }
         let nodes = ["10.0.0.1:1", "n7=10.0.0.2:1", "10.0.0.3:1"].map(|text| parse(text).unwrap());
         let ids: Vec<u32> = members(nodes.into()).iter().map(|member| member.id.0).collect();

@@ -1,4 +1,4 @@
-//! `atoll console`: opens the pages of the HTTP door, by a link that is good once.
+//! `atoll console`: opens the web console using a single-use login link.
 
 use std::{
     env, fs,
@@ -7,49 +7,50 @@ use std::{
     process::{Command, Stdio},
 };
 
-use atoll_pki::home::{GATEWAY_URL_FILE, Home};
+use atoll_pki::state_dir::{GATEWAY_URL_FILE, StateDir};
 use clap::Args as ClapArgs;
 
 use crate::{
-    exit::Result,
-    output::{self, Format, object},
-    serve::{token_file, unusable},
+    exit::CliResult,
+    output::{self, OutputFormat, object},
+    serve::{token_file, token_file_error},
 };
 
-/// Open the console: the cluster in a browser.
+/// Open the web console in a browser.
 ///
-/// Turn N, R and W, watch a request run over the ring, cut a node off and see a read become stale; see how the nodes are. The pages are served
-/// by `atoll serve`, which a testnet starts itself.
+/// The console shows node health, traces requests across the ring, and lets you vary N, R and W and
+/// isolate nodes. It is served by `atoll serve`, which a testnet starts automatically.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
   atoll console
-  atoll console --print | ssh desk xargs xdg-open       in the browser of another machine, with its port forwarded
+  atoll console --print | ssh desk xargs xdg-open       open it on another host (forward the port)
 
-The link is good once and for two minutes. Whoever came by it may read and write for 12 hours; `atoll serve token list` shows him, and
-`atoll serve token revoke` ends that.")]
-pub struct Args {
-    /// Where the door is [default: $ATOLL_HTTP, else that of the testnet, else http://127.0.0.1:7480]
+The link can be used once and expires after two minutes. It starts a 12-hour session with read and
+write access. List sessions with `atoll serve token list` and end them with
+`atoll serve token revoke`.")]
+pub struct ConsoleArgs {
+    /// Gateway URL [default: $ATOLL_HTTP, the testnet's gateway, or http://127.0.0.1:7480]
     #[arg(long, value_name = "URL")]
     http: Option<String>,
 
-    /// Only print the link
+    /// Print the link without opening a browser
     #[arg(long)]
     print: bool,
 
-    /// The file of the tokens [default: http-tokens.toml beside the profile]
+    /// Token file [default: http-tokens.toml next to the profile]
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
 }
 
 /// Runs the command.
-pub fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
-    let link = token_file(args.tokens, cluster)?.link().map_err(unusable)?;
-    let door = args.http.or_else(|| env::var("ATOLL_HTTP").ok());
-    let door = door.or_else(|| testnet_gateway(cluster));
-    let door = door.unwrap_or_else(|| "http://127.0.0.1:7480".into());
-    let url = format!("{}/ui/enter?link={link}", door.trim_end_matches('/'));
-    output::answer(format, &object! { schema: "atoll.console/v1", url: &url }, &url, &url);
+pub fn run(args: ConsoleArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let link = token_file(args.tokens, cluster)?.link().map_err(token_file_error)?;
+    let gateway = args.http.or_else(|| env::var("ATOLL_HTTP").ok());
+    let gateway = gateway.or_else(|| testnet_gateway(cluster));
+    let gateway = gateway.unwrap_or_else(|| "http://127.0.0.1:7480".into());
+    let url = format!("{}/ui/enter?link={link}", gateway.trim_end_matches('/'));
+    output::print_result(format, &object! { schema: "atoll.console/v1", url: &url }, &url, &url);
     if !args.print && io::stdout().is_terminal() {
         open(&url);
     }
@@ -58,12 +59,12 @@ pub fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
 
 /// Returns the URL of the selected testnet's HTTP gateway, or `None` for any other cluster.
 fn testnet_gateway(cluster: Option<&str>) -> Option<String> {
-    let home = Home::find().ok()?;
-    let testnet = home.entry(&home.pick(cluster).ok()?).ok()?;
+    let state_dir = StateDir::find().ok()?;
+    let testnet = state_dir.entry(&state_dir.pick(cluster).ok()?).ok()?;
     fs::read_to_string(testnet.join(GATEWAY_URL_FILE)).ok()
 }
 
-/// In the browser of whoever sits here, if there is one. The link is printed, so it does no harm if there is none.
+/// Opens the URL in the local browser. Errors are ignored, because the link has also been printed.
 fn open(url: &str) {
     let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
     let mut command = Command::new(opener);

@@ -1,74 +1,82 @@
-//! `atoll debug`: what lies on one node's disk, as it is.
+//! `atoll debug`: shows the raw data stored on a node.
 //!
-//! Nothing is joined or repaired by looking. Two nodes whose dumps are equal agree; one that shows less has missed
-//! something, or is in doubt.
+//! These commands do not merge or repair anything. Two nodes with equal dumps are in sync; a node
+//! that shows less has missed writes or has unverified data.
 
 use std::time::Duration;
 
-use atoll_antientropy::State;
+use atoll_antientropy::CrdtState;
 use atoll_client::{DumpedRow, ErrorCode, NodeId, RequestError};
 use clap::{Args, Subcommand};
 use data_encoding::BASE64;
 use serde::Serialize;
 
 use crate::{
-    exit::{Failed, Result},
-    name::Name,
-    output::{self, Format, cells, object},
-    receipt::{self, Asked},
-    remains::{self, RemainsArgs},
+    exit::{CliError, CliResult},
+    name::ByteName,
+    output::{self, OutputFormat, cells, object},
+    receipt::{self, RequestClass},
     request::connect,
+    residual::{self, ResidualsArgs},
 };
 
-/// Look at what one node holds.
+/// Inspect the data stored on individual nodes.
 #[derive(Subcommand)]
 pub enum DebugCommand {
-    /// Raw states of one partition on one node
+    /// Dump the raw records of one partition on one node
     Dump(DumpArgs),
-    /// What any node still holds of a key: to see that a deleted one is gone
-    Remains(RemainsArgs),
+    /// Show the residual records of a key on all nodes, e.g. to verify a deletion
+    Residuals(ResidualsArgs),
 }
 
-/// Which states.
+/// The arguments of `atoll debug dump`.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  atoll ring lookup cart:7                        tells the partition and its owners
+  atoll ring lookup cart:7                        find the partition and its owners
   atoll debug dump 307 --node n2
-  atoll debug dump 307 --node n4 --hints          what n4 keeps of it for others
-  atoll debug dump 307 --node n2 -o json          with contexts and values
+  atoll debug dump 307 --node n4 --hints          show the hints that n4 stores for the partition
+  atoll debug dump 307 --node n2 -o json          include contexts and values
 
-A dump shows one node's disk: not what a read would find. It needs an operator's certificate, which the profile of
-a testnet has.")]
+A dump shows the data on one node, which may differ from the result of a read. It requires an
+operator certificate, which testnet profiles include.")]
 pub struct DumpArgs {
-    /// The partition, a number from 0
+    /// Partition number, starting at 0
     partition: u32,
 
-    /// Whose disk
+    /// Node to read from
     #[arg(long)]
     node: NodeId,
 
-    /// What it keeps for others, instead of its own records
+    /// Dump the hints stored for other nodes instead of the node's own records
     #[arg(long)]
     hints: bool,
 
-    /// For each page
+    /// Timeout per page
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
     timeout: Duration,
 }
 
 /// Runs the command.
-pub async fn run(command: DebugCommand, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(
+    command: DebugCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     let client = connect(cluster).await?;
-    let done = match command {
+    let result = match command {
         DebugCommand::Dump(args) => show_dump(&client, &args, format).await,
-        DebugCommand::Remains(args) => remains::of_key(&client, args, format).await,
+        DebugCommand::Residuals(args) => residual::show_key(&client, args, format).await,
     };
     client.close().await;
-    done
+    result
 }
 
-async fn show_dump(client: &atoll_client::Client, args: &DumpArgs, format: Format) -> Result<()> {
+async fn show_dump(
+    client: &atoll_client::Client,
+    args: &DumpArgs,
+    format: OutputFormat,
+) -> CliResult<()> {
     let (partition, rows) = dump(client, args).await?;
     let node = args.node;
     let document = object! {
@@ -78,13 +86,13 @@ async fn show_dump(client: &atoll_client::Client, args: &DumpArgs, format: Forma
         hints: args.hints,
         rows: rows.iter().map(row_document).collect::<Vec<_>>(),
     };
-    let beneath = format!("\n{} rows of partition {partition} on {node}", rows.len());
-    let headings = ["KEY", "FOR", "STATE", "VALUES", "CONTEXT"];
-    output::table(format, &document, &headings, rows.iter().map(line), &beneath);
+    let footer = format!("\n{} rows of partition {partition} on {node}", rows.len());
+    let headings = ["KEY", "HINT FOR", "STATE", "VALUES", "CONTEXT"];
+    output::table(format, &document, &headings, rows.iter().map(line), &footer);
     Ok(())
 }
 
-async fn dump(client: &atoll_client::Client, args: &DumpArgs) -> Result<(u16, Vec<DumpedRow>)> {
+async fn dump(client: &atoll_client::Client, args: &DumpArgs) -> CliResult<(u16, Vec<DumpedRow>)> {
     let partitions = client.view().partitions().count();
     let partition = match u16::try_from(args.partition) {
         Ok(partition) if args.partition < partitions => partition,
@@ -93,37 +101,40 @@ async fn dump(client: &atoll_client::Client, args: &DumpArgs) -> Result<(u16, Ve
     let rows = client.dump_all(args.node, partition, args.hints, args.timeout).await;
     let rows = rows.map_err(|error| match &error {
         RequestError::Failed(failure) if failure.code == ErrorCode::NotPermitted => {
-            Failed::refused("a dump needs an operator's certificate")
+            CliError::refused("a dump requires an operator certificate")
                 .hint("atoll cluster client-cert DIR --name NAME --role operator")
         }
-        _ => receipt::failure(Asked::Read, &error),
+        _ => receipt::failure(RequestClass::Read, &error),
     })?;
     Ok((partition, rows))
 }
 
-/// A partition that the ring does not have.
-pub fn no_such_partition(partition: u32, partitions: u32) -> Failed {
-    let what = format!("there is no partition {partition}: they are 0 to {}", partitions - 1);
-    Failed::refused(what).hint("atoll ring lookup KEY tells a key's partition")
+/// Returns the error for a partition number that is out of range.
+pub fn no_such_partition(partition: u32, partitions: u32) -> CliError {
+    let message = format!(
+        "partition {partition} does not exist; partitions are numbered 0 to {}",
+        partitions - 1
+    );
+    CliError::refused(message).hint("run `atoll ring lookup KEY` to find the partition of a key")
 }
 
-/// The state of a row, unless it is damaged.
-fn state(row: &DumpedRow) -> Option<State> {
-    row.state.as_ref().and_then(|state| State::decode(state).ok())
+/// Decodes the state of a row. Returns `None` if it is corrupt.
+fn state(row: &DumpedRow) -> Option<CrdtState> {
+    row.state.as_ref().and_then(|state| CrdtState::decode(state).ok())
 }
 
 fn row_document(row: &DumpedRow) -> impl Serialize + use<> {
-    let known = state(row);
-    let state = known.as_ref();
-    let values = state.into_iter().flat_map(State::values).map(|(dot, value)| {
+    let decoded = state(row);
+    let state = decoded.as_ref();
+    let values = state.into_iter().flat_map(CrdtState::values).map(|(dot, value)| {
         object! {
             dot: dot.to_string(),
-            ?text: text_of(value),
+            ?text: printable_text(value),
             base64: BASE64.encode(value),
         }
     });
     let context = state.into_iter().flat_map(|state| state.context().iter());
-    // all events of an actor after the one and up to the other
+    // each interval covers the actor's events in (after, last]
     let context = context.map(|interval| {
         object! {
             actor: interval.actor.to_string(),
@@ -132,12 +143,12 @@ fn row_document(row: &DumpedRow) -> impl Serialize + use<> {
         }
     });
     object! {
-        key: Name::from(&row.key),
+        key: ByteName::from(&row.key),
         key_base64: BASE64.encode(&row.key),
         ?hint_for: row.hint_for.map(|node| NodeId(node).to_string()),
-        damaged: known.is_none(),
-        in_doubt: row.in_doubt,
-        deleted: state.is_some_and(State::is_tombstone),
+        damaged: decoded.is_none(),
+        unverified: row.unverified,
+        deleted: state.is_some_and(CrdtState::is_tombstone),
         values: values.collect::<Vec<_>>(),
         context: context.collect::<Vec<_>>(),
     }
@@ -145,39 +156,41 @@ fn row_document(row: &DumpedRow) -> impl Serialize + use<> {
 
 fn line(row: &DumpedRow) -> Vec<String> {
     let state = state(row);
-    let words = [
-        (state.is_none(), "damaged"),
-        (state.as_ref().is_some_and(State::is_tombstone), "deleted"),
-        (row.in_doubt, "in doubt"),
+    let labels = [
+        (state.is_none(), "corrupt"),
+        (state.as_ref().is_some_and(CrdtState::is_tombstone), "deleted"),
+        (row.unverified, "unverified"),
     ];
-    let words: Vec<&str> = words.iter().filter(|(so, _)| *so).map(|(_, word)| *word).collect();
-    let values = state.iter().flat_map(State::values);
+    let labels: Vec<&str> =
+        labels.iter().filter(|(applies, _)| *applies).map(|(_, label)| *label).collect();
+    let values = state.iter().flat_map(CrdtState::values);
     let values: Vec<String> =
-        values.map(|(dot, value)| format!("{dot}={}", shown(value))).collect();
+        values.map(|(dot, value)| format!("{dot}={}", preview(value))).collect();
     cells![
-        Name::from(&row.key),
+        ByteName::from(&row.key),
         row.hint_for.map(|node| NodeId(node).to_string()).unwrap_or_default(),
-        words.join(", "),
+        labels.join(", "),
         values.join("  "),
         state.map(|state| state.context().to_string()).unwrap_or_default(),
     ]
 }
 
-/// Text that cannot break a line or colour a screen.
-fn text_of(bytes: &[u8]) -> Option<String> {
+/// Returns the bytes as text if they are valid UTF-8 without control characters.
+fn printable_text(bytes: &[u8]) -> Option<String> {
     std::str::from_utf8(bytes)
         .ok()
         .filter(|text| !text.chars().any(char::is_control))
         .map(Into::into)
 }
 
-/// Text as it is, anything else in base64, and of long ones the beginning.
-fn shown(bytes: &[u8]) -> String {
-    const BYTES_SHOWN: usize = 64;
-    let (head, more) = match bytes.get(..BYTES_SHOWN) {
+/// Formats the start of a value, as text if it is printable and in base64 otherwise.
+fn preview(bytes: &[u8]) -> String {
+    const PREVIEW_BYTES: usize = 64;
+    let (head, more) = match bytes.get(..PREVIEW_BYTES) {
         Some(head) => (head, "..."),
         None => (bytes, ""),
     };
-    let text = text_of(bytes).map(|text| text.chars().take(BYTES_SHOWN).collect::<String>());
+    let text =
+        printable_text(bytes).map(|text| text.chars().take(PREVIEW_BYTES).collect::<String>());
     text.unwrap_or_else(|| format!("base64:{}", BASE64.encode(head))) + more
 }

@@ -1,52 +1,53 @@
-//! `atoll del`: delete exactly what was seen.
+//! `atoll del`: deletes the observed versions of a key.
 
 use atoll_client::{ContextToken, Operation};
-use atoll_output::choices::parse_context;
+use atoll_output::options::parse_context;
 use clap::Args as ClapArgs;
 
 use crate::{
-    exit::Result,
-    name::Name,
-    only_if::{OnlyIf, UnderLock},
-    output::Format,
+    exit::CliResult,
+    name::ByteName,
+    only_if::{ConditionFlags, FencingFlags},
+    output::OutputFormat,
     put,
-    request::Choices,
+    request::RequestFlags,
     session_client::SessionClient,
 };
 
-/// Delete what is stored under a key.
+/// Delete a key.
 ///
-/// The coordinator reads the key first, so many owners that every acknowledged write is seen, and deletes exactly what it saw: a value written meanwhile by somebody else stays. With --context
-/// it deletes what that context stands for.
+/// The coordinator first reads enough owners to see every acknowledged write, then deletes the
+/// versions that it read. A concurrent write is not deleted. With --context, the versions in that
+/// context are deleted instead.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
   atoll del cart:7
-  atoll del 12A --bucket seats --if-value ann      in a strong bucket
+  atoll del 12A --bucket rooms --if-value ann      conditional delete in a strong bucket
   atoll del cart:7 --context \"$(atoll get cart:7 -o json | jq -r .context)\"")]
-pub struct Args {
-    /// The key
-    key: Name,
+pub struct DelArgs {
+    /// Key to delete
+    key: ByteName,
 
-    /// What to delete: the context of an earlier get or put
+    /// Delete only the versions in this causal context, from an earlier get or put
     #[arg(long, value_name = "CONTEXT", value_parser = parse_context)]
     context: Option<ContextToken>,
 
     #[command(flatten)]
-    only_if: OnlyIf,
+    only_if: ConditionFlags,
 
     #[command(flatten)]
-    under: UnderLock,
+    fencing: FencingFlags,
 
     #[command(flatten)]
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
 /// Runs the command.
-pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
-    let mut caller = SessionClient::connect(&args.choices, cluster).await?;
-    args.only_if.choose(args.under, &mut caller.options);
-    let deleted = caller.change(&args.key, &Operation::Clear, args.context.as_ref()).await;
-    caller.close().await;
-    put::show("atoll.del/v1", "deleted", &args.key, &deleted?, &caller.telling(format))
+pub async fn run(args: DelArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+    args.only_if.apply(args.fencing, &mut session.options);
+    let deleted = session.change(&args.key, &Operation::Clear, args.context.as_ref()).await;
+    session.close().await;
+    put::show("atoll.del/v1", "deleted", &args.key, &deleted?, &session.output_options(format))
 }

@@ -1,37 +1,38 @@
-//! How the program ends: the numbers are part of the interface and mean the same everywhere.
+//! Exit codes and command errors. The codes are a stable interface shared by all commands.
 
 use std::{fmt, process::ExitCode};
 
-use crate::stdio::visible;
+use crate::stdio::sanitize;
 
-/// What went wrong, as scripts see it. Ending well is 0.
+/// The exit code of a failed command. Success is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Corrupt, overloaded, read-only, or anything without a number of its own.
+    /// Corruption, overload, a read-only node, or any error without a specific code.
     Other = 1,
-    /// Refused, and nothing was changed: usage, settings, files, a change of the ring that cannot be.
+    /// The request was invalid and nothing was changed: bad arguments, settings, files or topology
+    /// change.
     Refused = 2,
     /// The key has no value.
     NotFound = 3,
-    /// Nobody to talk to.
+    /// No node is reachable.
     CannotConnect = 4,
-    /// `status`: some of it does not work.
+    /// The cluster is partially unavailable or unhealthy.
     Degraded = 5,
-    /// Too few owners answered.
+    /// Too few owners responded.
     QuorumNotMet = 6,
-    /// Time was over.
+    /// The request timed out.
     Timeout = 7,
-    /// Refused because of what is stored.
+    /// The request conflicts with the stored data.
     Conflict = 8,
-    /// `bench diff`: a figure got worse by more than `--fail-if` allows.
+    /// `bench diff`: a result regressed by more than `--fail-if` allows.
     Regression = 9,
     /// A node stopped because its storage failed.
     StorageFailed = 10,
-    /// `testnet judge`: a promise was broken.
+    /// `testnet check`: a guarantee was violated.
     Violated = 11,
-    /// A node was removed from the ring and cannot come back under its id.
+    /// The node was removed from the ring and cannot rejoin with its ID.
     Removed = 12,
-    /// Done, but what there was to say could not be written.
+    /// The command succeeded, but its output could not be written.
     Unwritten = 13,
     /// A lock was lost while its command ran.
     LockLost = 14,
@@ -51,60 +52,61 @@ impl Exit {
     }
 }
 
-/// An error on its way to the user: the number, what happened, and what to do about it.
+/// An error to report to the user: the exit code, the message and a suggested next step.
 #[derive(Debug)]
-pub struct Failed {
-    /// The number the program ends with.
+pub struct CliError {
+    /// The exit code.
     pub exit: Exit,
-    /// What happened, in one sentence without a full stop. Empty: already said on stdout, only the number is left.
-    pub what: String,
-    /// What to do, if there is something.
+    /// The message, without a final period. Empty if the command has already reported the result on
+    /// stdout.
+    pub message: String,
+    /// The suggested next step, if any.
     pub hint: Option<String>,
 }
 
-/// Of everything that may fail on the way to the user.
-pub type Result<T, E = Failed> = std::result::Result<T, E>;
+/// The result of a command.
+pub type CliResult<T, E = CliError> = std::result::Result<T, E>;
 
-impl Failed {
-    /// An error without a hint.
-    pub fn new(exit: Exit, what: impl Into<String>) -> Self {
-        Failed { exit, what: what.into(), hint: None }
+impl CliError {
+    /// Creates an error without a hint.
+    pub fn new(exit: Exit, message: impl Into<String>) -> Self {
+        CliError { exit, message: message.into(), hint: None }
     }
 
-    /// An error for which nobody but the caller can do anything.
-    pub fn refused(what: impl ToString) -> Self {
-        Failed::new(Exit::Refused, what.to_string())
+    /// Creates an error for an invalid request, which only the user can correct.
+    pub fn refused(message: impl ToString) -> Self {
+        CliError::new(Exit::Refused, message.to_string())
     }
 
-    /// The same where it is not obvious that nothing has happened.
-    pub fn unchanged(what: impl fmt::Display) -> Self {
-        Failed::refused(format!("{what}\n  nothing was changed"))
+    /// Like [`Self::refused`], but also states that nothing was changed.
+    pub fn unchanged(message: impl fmt::Display) -> Self {
+        CliError::refused(format!("{message}\n  nothing was changed"))
     }
 
-    /// Adds what to do about it, if somebody knows.
+    /// Sets the hint if one is given.
     #[must_use]
     pub fn hint_if(self, hint: Option<impl Into<String>>) -> Self {
-        Failed { hint: hint.map(Into::into).or(self.hint), ..self }
+        CliError { hint: hint.map(Into::into).or(self.hint), ..self }
     }
 
-    /// Adds what to do about it.
+    /// Sets the suggested next step.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// Everything has been said on stdout; only the number is left.
+    /// Creates an error that sets only the exit code, for results already printed on stdout.
     pub fn silent(exit: Exit) -> Self {
-        Failed::new(exit, "")
+        CliError::new(exit, "")
     }
 
-    /// Prints the error and gives the number to end with.
+    /// Prints the error to stderr and returns its exit code.
     pub fn report(&self) -> ExitCode {
-        if !self.what.is_empty() {
-            eprintln!("\x1b[1;31merror\x1b[0m: {}", visible(&self.what));
+        if !self.message.is_empty() {
+            eprintln!("\x1b[1;31merror\x1b[0m: {}", sanitize(&self.message));
             if let Some(hint) = &self.hint {
-                eprintln!("  \x1b[1mtry\x1b[0m: {}", visible(hint));
+                eprintln!("  \x1b[1mhint\x1b[0m: {}", sanitize(hint));
             }
         }
         ExitCode::from(self.exit as u8)

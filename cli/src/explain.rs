@@ -1,85 +1,87 @@
-//! `atoll explain`: what would happen to a request, and why.
+//! `atoll explain`: shows how a request for a key would be routed and what it would guarantee.
 //!
-//! One node answers from what it knows: the view, who is there, what it has measured. Nothing is sent to the data, so this
-//! works while owners are away, and says so.
+//! One node answers from its view, failure detector and latency measurements. No replica is
+//! contacted, so the command also works while owners are down.
 
 use std::time::Duration;
 
-use atoll_client::{Explanation, Health, Measured, NodeId, Options, Replica};
-use atoll_output::explain::{document, for_a_strong_key, ms, role, sentences};
+use atoll_client::{Explanation, LatencySummary, NodeId, Options, ReplicaHealth, ReplicaInfo};
+use atoll_output::explain::{apply_strong_quorum, document, ms, role, summary_lines};
 use atoll_ring::Quorum;
 use clap::Args as ClapArgs;
 
 use crate::{
-    exit::{Failed, Result},
-    failure::unanswered,
-    name::Name,
-    output::{self, Format, cells},
+    exit::{CliError, CliResult},
+    failure::read_error,
+    name::ByteName,
+    output::{self, OutputFormat, cells},
     request::{QuorumFlags, connect},
 };
 
-/// What would happen to a request about a key, and why.
+/// Show the replicas, quorum and fault tolerance for a key.
 ///
-/// Shows where the key lies, its owners and how they are, who would stand in for them, whether the settings are strict or
-/// eventual and why, how many nodes may fail, and how long a read and a write should take. Nothing is sent to the data.
+/// Shows the key's partition, its owners and fallbacks with their state, the consistency that the
+/// quorum options provide, the number of node failures tolerated, and the expected read and write
+/// latency. The key is neither read nor written.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
   atoll explain cart:7
-  atoll explain cart:7 -r 1 -w all        is that strict? what if a node fails?
-  atoll explain cart:7 --strict --via n3  as n3 sees it
+  atoll explain cart:7 -r 1 -w all        evaluate other quorum options
+  atoll explain cart:7 --strict --via n3  use the view and measurements of n3
 
-Times are upper edges (a quarter too long at most) of what the node that answers has seen lately, when it coordinated
-itself: ask an owner that has had traffic. `fetch` is from the question for a copy to the answer, `fsync` from the sending
-of a change to the acknowledgement that it is on stable storage; a node's own is its commit.")]
-pub struct Args {
-    /// The key; it need not exist
-    key: Name,
+Latencies are upper bounds (at most 25% too high) from the requests that the responding node has
+recently coordinated, so choose an owner that has had traffic. FETCH is the round trip of a replica
+read. FSYNC is the time from sending a write to its durable acknowledgement; for the responding node
+it is the local commit time.")]
+pub struct ExplainArgs {
+    /// Key to explain; it need not exist
+    key: ByteName,
 
     #[command(flatten)]
     quorum: QuorumFlags,
 
-    /// The bucket
+    /// Bucket name
     #[arg(long, value_name = "NAME", default_value = "default")]
     bucket: String,
 
-    /// The node that shall answer, such as n3 [default: an owner of the key]
+    /// Node to query, e.g. n3 [default: an owner of the key]
     #[arg(long, value_name = "NODE")]
     via: Option<NodeId>,
 
-    /// For the answer
+    /// Request timeout
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = humantime::parse_duration)]
     timeout: Duration,
 }
 
 /// Runs the command.
-pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(args: ExplainArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let quorum = args.quorum.request();
-    Quorum::check(&quorum).map_err(Failed::refused)?;
+    Quorum::check(&quorum).map_err(CliError::refused)?;
     let (bucket, timeout, via) = (args.bucket, args.timeout, args.via);
     let mut options =
         Options { bucket: Some(bucket), quorum, timeout: Some(timeout), via, ..Options::default() };
     let client = connect(cluster).await?;
-    let is_strong = client.is_strong(&options).await.map_err(unanswered)?;
+    let is_strong = client.is_strong(&options).await.map_err(read_error)?;
     if is_strong {
-        for_a_strong_key(&mut options).map_err(Failed::refused)?;
+        apply_strong_quorum(&mut options).map_err(CliError::refused)?;
     }
     let explained = client.explain(args.key.as_bytes(), &options).await;
     client.close().await;
-    let explained = explained.map_err(unanswered)?;
+    let explained = explained.map_err(read_error)?;
     match format {
-        Format::Json => output::json(&document(&args.key, &explained, is_strong)),
-        Format::Table | Format::Plain => show(&args.key, &explained, is_strong, format),
+        OutputFormat::Json => output::json(&document(&args.key, &explained, is_strong)),
+        OutputFormat::Table | OutputFormat::Plain => show(&args.key, &explained, is_strong, format),
     }
     Ok(())
 }
 
-fn show(key: &Name, explanation: &Explanation, is_strong: bool, format: Format) {
-    let known = &explanation.known;
-    let row = |replica: &Replica| {
+fn show(key: &ByteName, explanation: &Explanation, is_strong: bool, format: OutputFormat) {
+    let details = &explanation.details;
+    let row = |replica: &ReplicaInfo| {
         let state = match &replica.health {
-            Health::Down(why) => format!("down: {why}"),
-            other => other.word().to_owned(),
+            ReplicaHealth::Down(reason) => format!("down: {reason}"),
+            other => other.as_str().to_owned(),
         };
         let ping = match replica.round_trip_micros {
             0 => "-".to_owned(),
@@ -88,37 +90,39 @@ fn show(key: &Name, explanation: &Explanation, is_strong: bool, format: Format) 
         cells![
             NodeId(replica.node),
             replica.zone,
-            role(known, replica.node),
+            role(details, replica.node),
             ping,
-            both(replica.fetch),
-            both(replica.durable),
+            format_percentiles(replica.fetch),
+            format_percentiles(replica.durable),
             state,
         ]
     };
-    let rows: Vec<Vec<String>> = known.places.iter().map(row).collect();
+    let rows: Vec<Vec<String>> = details.replicas.iter().map(row).collect();
     let headings = ["NODE", "ZONE", "ROLE", "PING", "FETCH p50 / p99", "FSYNC p50 / p99", "STATE"];
-    if format == Format::Plain {
+    if format == OutputFormat::Plain {
         output::rows(format, &headings, &rows);
-        sentences(known, is_strong).iter().for_each(|[what, says]| println!("{what}\t{says}"));
+        summary_lines(details, is_strong)
+            .iter()
+            .for_each(|[label, text]| println!("{label}\t{text}"));
         return;
     }
     println!(
-        "`{key}` lies in partition {} (token {:016x}); epoch {}, as {} sees it\n",
-        known.partition,
-        known.token,
+        "`{key}` is in partition {} (token {:016x}) at epoch {}, according to {}\n",
+        details.partition,
+        details.token,
         explanation.epoch,
-        NodeId(known.node)
+        NodeId(details.node)
     );
     output::rows(format, &headings, &rows);
     println!();
-    for [what, says] in sentences(known, is_strong) {
-        println!("{what:<15} {says}");
+    for [label, text] in summary_lines(details, is_strong) {
+        println!("{label:<15} {text}");
     }
-    let took = explanation.took.as_secs_f64() * 1000.0;
-    eprintln!("\x1b[2manswered in {took:.1} ms\x1b[0m");
+    let took = explanation.latency.as_secs_f64() * 1000.0;
+    eprintln!("\x1b[2mtook {took:.1} ms\x1b[0m");
 }
 
-fn both(measured: Option<Measured>) -> String {
+fn format_percentiles(measured: Option<LatencySummary>) -> String {
     match measured {
         Some(it) => format!("{:.1} / {:.1} ms", ms(it.p50_micros), ms(it.p99_micros)),
         None => "-".into(),

@@ -1,278 +1,310 @@
-//! A request that has failed, as people hear of it: what happened, who answered, what is stored where, what to do next.
+//! Error messages for failed requests: the cause, the replica responses, the effect and the next
+//! step.
 //!
-//! The text of a failure comes from the node that refused, with its numbers. Where that text itself says what to do (a rule
-//! and how to keep it) nothing is added; otherwise `advice` knows. The table at the end goes over every code.
+//! The message comes from the node that rejected the request. `advice` adds a hint unless the
+//! message already contains one. A test checks every error code.
 
-use atoll_client::{Effect, ErrorCode, Failure, NodeId, Outcome, Receipt, RequestError};
-use atoll_transport::peers::NOT_YET;
+use atoll_client::{
+    ErrorCode, Failure, NodeId, Receipt, ReplicaOutcome, RequestError, WriteEffect,
+};
+use atoll_transport::peers::NOT_CONNECTED_YET;
 
 use crate::{
-    exit::{Exit, Failed},
-    receipt::{Asked, line, names},
+    exit::{CliError, Exit},
+    receipt::{RequestClass, line, names},
     steps,
 };
 
-/// A failed request as an error for people.
-pub fn failure(asked: Asked, error: &RequestError) -> Failed {
+/// Converts a failed request into a user-facing error.
+pub fn failure(request_class: RequestClass, error: &RequestError) -> CliError {
     let mut lines = vec![error.to_string()];
     if let RequestError::Failed(failure) = error {
         lines.extend(failure.receipt.as_deref().map(line));
-        if asked.writes() {
-            lines.push(state(failure));
+        if request_class.writes() {
+            lines.push(describe_effect(failure));
         }
         let trace = failure.receipt.as_ref().and_then(|receipt| receipt.trace.as_deref());
         lines.extend(trace.map(steps::lines).unwrap_or_default());
-    } else if asked.writes() {
+    } else if request_class.writes() {
         lines.push(match error.effect() {
-            Effect::NotApplied => "nothing was stored anywhere".into(),
-            Effect::Applied(_) | Effect::Unknown => {
-                "whether it was stored is unknown: it may be, or may still be, and then it becomes visible".into()
+            WriteEffect::NotApplied => "the write was not applied".into(),
+            WriteEffect::Applied(_) | WriteEffect::Unknown => {
+                "the outcome is unknown: the write may have been applied, or may still be \
+                     applied and become visible"
+                    .into()
             }
         });
     }
-    let (exit, hint) = advice(asked, error);
-    Failed { exit, what: lines.join("\n  "), hint }
+    let (exit, hint) = advice(request_class, error);
+    CliError { exit, message: lines.join("\n  "), hint }
 }
 
-/// The same for a question, which changes nothing.
-pub fn unanswered(error: RequestError) -> Failed {
-    failure(Asked::Read, &error)
+/// Converts a failed read-only request into a user-facing error.
+pub fn read_error(error: RequestError) -> CliError {
+    failure(RequestClass::Read, &error)
 }
 
-/// What a failed write has left behind.
-fn state(failure: &Failure) -> String {
+/// Describes the effect of a failed write.
+fn describe_effect(failure: &Failure) -> String {
     let receipt = failure.receipt.as_deref();
-    let fsynced = holders(receipt, Outcome::Durable);
-    let written = holders(receipt, Outcome::Written);
+    let fsynced = replicas_with_outcome(receipt, ReplicaOutcome::Durable);
+    let written = replicas_with_outcome(receipt, ReplicaOutcome::Written);
     let mut state = match failure.effect {
-        Effect::NotApplied => return "nothing was stored anywhere".into(),
-        Effect::Applied(_) if fsynced.is_empty() => {
-            "it IS stored, fsynced: it may become visible and will spread; it is not taken back"
+        WriteEffect::NotApplied => return "the write was not applied".into(),
+        WriteEffect::Applied(_) if fsynced.is_empty() => {
+            "the write WAS fsynced and is not rolled back: it may become visible and will \
+                 be replicated"
                 .into()
         }
-        Effect::Applied(_) => format!(
-            "it IS stored, fsynced, on {fsynced}: it may become visible and will spread; it is not taken back"
+        WriteEffect::Applied(_) => format!(
+            "the write WAS fsynced on {fsynced} and is not rolled back: it may become \
+                 visible and will be replicated"
         ),
-        Effect::Unknown => "whether it was stored is unknown: it may become visible".to_owned(),
+        WriteEffect::Unknown => "the outcome is unknown: the write may become visible".to_owned(),
     };
     if !written.is_empty() {
-        state.push_str(&format!("; written and not known to be fsynced: {written}"));
+        state.push_str(&format!("; written but not confirmed as fsynced: {written}"));
     }
     let hinted = receipt.map(|receipt| receipt.hinted.as_slice()).unwrap_or_default();
     if !hinted.is_empty() {
-        state.push_str(&format!("; hints will bring it to {}", names(hinted)));
+        state.push_str(&format!("; hinted handoff will deliver it to {}", names(hinted)));
     }
     state
 }
 
-/// Who has got so far: `n2, n4 (in place of n3)`.
-fn holders(receipt: Option<&Receipt>, outcome: Outcome) -> String {
+/// Lists the replicas with the given outcome, e.g. `n2, n4 (fallback for n3)`.
+fn replicas_with_outcome(receipt: Option<&Receipt>, outcome: ReplicaOutcome) -> String {
     let replicas = receipt.map(|receipt| receipt.replicas.as_slice()).unwrap_or_default();
-    let held = replicas.iter().filter(|replica| replica.outcome == outcome);
+    let matching = replicas.iter().filter(|replica| replica.outcome == outcome);
     let name = |node: u32| NodeId(node).to_string();
-    let named = held.map(|replica| match replica.stands_in_for {
+    let names = matching.map(|replica| match replica.fallback_for {
         Some(owner) if owner == replica.node => name(owner),
-        Some(owner) => format!("{} (in place of {})", name(replica.node), name(owner)),
+        Some(owner) => format!("{} (fallback for {})", name(replica.node), name(owner)),
         None => name(replica.node),
     });
-    named.collect::<Vec<_>>().join(", ")
+    names.collect::<Vec<_>>().join(", ")
 }
 
-/// Who gave no answer that counts, and why: `n2 is down, n3 is silent`.
-fn missing(failure: &Failure) -> String {
+/// Lists the replicas that did not count toward the quorum, e.g. `n2 is down, n3 did not respond`.
+fn describe_failed_replicas(failure: &Failure) -> String {
     let receipt = failure.receipt.as_deref();
     let replicas = receipt.map(|receipt| receipt.replicas.as_slice()).unwrap_or_default();
     let missing = replicas.iter().filter_map(|replica| {
-        let is = match replica.outcome {
-            Outcome::Down => "is down",
-            Outcome::Silent => "is silent",
-            Outcome::Corrupt => "has a damaged record",
-            Outcome::InDoubt => "is in doubt",
-            Outcome::HintsFull => "can keep no more hints",
-            Outcome::Refused => "refused",
-            Outcome::Durable
-            | Outcome::Written
-            | Outcome::Current
-            | Outcome::Behind
-            | Outcome::NotAsked
-            | Outcome::Pending
-            | Outcome::KnowsNothing => return None,
+        let state = match replica.outcome {
+            ReplicaOutcome::Down => "is down",
+            ReplicaOutcome::Silent => "did not respond",
+            ReplicaOutcome::Corrupt => "has a corrupt record",
+            ReplicaOutcome::Unverified => "is recovering",
+            ReplicaOutcome::HintsFull => "has reached its hint limit",
+            ReplicaOutcome::Refused => "rejected the request",
+            ReplicaOutcome::Durable
+            | ReplicaOutcome::Written
+            | ReplicaOutcome::Current
+            | ReplicaOutcome::Behind
+            | ReplicaOutcome::NotContacted
+            | ReplicaOutcome::Pending
+            | ReplicaOutcome::NoData => return None,
         };
-        Some(format!("{} {is}", NodeId(replica.node)))
+        Some(format!("{} {state}", NodeId(replica.node)))
     });
     missing.collect::<Vec<_>>().join(", ")
 }
 
-/// The number that the program ends with, and what to do next, if the text of the error does not say that itself.
-fn advice(asked: Asked, error: &RequestError) -> (Exit, Option<String>) {
+/// Returns the exit code, and a hint unless the error message already contains one.
+fn advice(request_class: RequestClass, error: &RequestError) -> (Exit, Option<String>) {
     let (exit, hint) = match error {
-        RequestError::HeldBack => (Exit::Other, IN_A_MOMENT.into()),
+        RequestError::Throttled => (Exit::Other, RETRY_SHORTLY.into()),
         RequestError::Unreachable { tried }
-            if tried.iter().any(|(_, why)| why.ends_with(NOT_YET)) =>
+            if tried.iter().any(|(_, reason)| reason.ends_with(NOT_CONNECTED_YET)) =>
         {
-            (Exit::CannotConnect, "the nodes run and are busy: the same again".into())
+            (Exit::CannotConnect, "the nodes are running but busy; retry".into())
         }
         RequestError::Unreachable { .. } => {
-            (Exit::CannotConnect, "is it running? atoll status".into())
+            (Exit::CannotConnect, "run `atoll status` to check that the cluster is running".into())
         }
         RequestError::TimedOut { .. } => {
-            (Exit::Timeout, "a longer --timeout; atoll status shows who is slow".into())
+            (Exit::Timeout, "increase --timeout; `atoll status` shows which nodes are slow".into())
         }
         RequestError::Lost { .. } => {
-            (Exit::Other, "atoll status shows whether the node is back".into())
+            (Exit::Other, "run `atoll status` to check whether the node is back".into())
         }
-        RequestError::Nonsense { .. } => (Exit::Other, SAME_VERSION.into()),
-        RequestError::Unsteady => {
-            (Exit::Other, "fewer keys at once, or the same again when less is written".into())
+        RequestError::InvalidReply { .. } => (Exit::Other, CHECK_VERSIONS.into()),
+        RequestError::SnapshotConflict => (
+            Exit::Other,
+            "read fewer keys at once, or retry when there are fewer concurrent writes".into(),
+        ),
+        RequestError::OtherKind(_) => {
+            (Exit::Refused, "use `atoll get KEY`, which reads any kind".into())
         }
-        RequestError::OtherKind(_) => (Exit::Refused, "atoll get KEY reads every kind".into()),
-        RequestError::Failed(failure) => advice_on(failure, asked),
+        RequestError::Failed(failure) => advice_for_code(failure, request_class),
         RequestError::Quorum(_)
         | RequestError::Limit(_)
         | RequestError::Session(_)
         | RequestError::Bucket(_)
         | RequestError::NoSuchNode { .. } => (Exit::Refused, String::new()),
     };
-    let is_unsure = asked.writes() && error.effect() != Effect::NotApplied;
-    let again = if is_unsure { again(asked) } else { "" };
-    let both: Vec<&str> = [&hint, again].into_iter().filter(|part| !part.is_empty()).collect();
-    (exit, (!both.is_empty()).then(|| both.join("; ")))
+    let may_be_applied = request_class.writes() && error.effect() != WriteEffect::NotApplied;
+    let retry = if may_be_applied { retry_advice(request_class) } else { "" };
+    let parts: Vec<&str> = [&hint, retry].into_iter().filter(|part| !part.is_empty()).collect();
+    (exit, (!parts.is_empty()).then(|| parts.join("; ")))
 }
 
-/// Whether what may have been done may be done once more.
-fn again(asked: Asked) -> &'static str {
-    match asked {
-        Asked::Read | Asked::ReadAgreed => "it can be repeated as it is",
-        Asked::Write => {
-            "repeating it with the same --context is safe: it replaces what you saw, and if both took effect the copies show \
-             as siblings"
+/// Explains whether a request with an unknown outcome can be retried.
+fn retry_advice(request_class: RequestClass) -> &'static str {
+    match request_class {
+        RequestClass::Read | RequestClass::StrongRead => "it is safe to retry",
+        RequestClass::Write => {
+            "retrying with the same --context is safe: if both attempts are applied, they \
+                 appear as siblings"
         }
-        Asked::Count => {
-            "do not repeat it: it would count twice. With --operation HEX an increment may be repeated, and counts once"
+        RequestClass::Increment => {
+            "do not retry: the increment could be counted twice. Use --operation HEX to \
+                 make increments safe to retry"
         }
-        Asked::CountOnce => "repeating it with the same --operation is safe: it counts once",
-        Asked::Merge => "repeating it is safe: twice is the same as once",
-        Asked::Transact => {
-            "read one of its keys, which says what came of it; one that puts a key of its own `--if-absent` may be repeated"
+        RequestClass::IdempotentIncrement => {
+            "retrying with the same --operation is safe: the increment is counted once"
         }
-        Asked::Agree => {
-            "read the key, which says what came of it; a change that was sent with --operation HEX may be repeated with the same, and is done once"
+        RequestClass::Idempotent => "retrying is safe: the operation is idempotent",
+        RequestClass::Transact => {
+            "read one of the transaction's keys to determine the outcome; a transaction \
+                 that creates a unique key with `--if-absent` is safe to retry"
+        }
+        RequestClass::StrongWrite => {
+            "read the key to determine the outcome; a write sent with --operation HEX is \
+                 safe to retry with the same ID"
         }
     }
 }
 
-const IN_A_MOMENT: &str = "the same again in a moment; atoll status if it goes on";
+const RETRY_SHORTLY: &str = "retry shortly; if the error persists, run `atoll status`";
 
-const SAME_VERSION: &str =
-    "the same version on both sides: atoll --version; atoll status shows those of the nodes";
+const CHECK_VERSIONS: &str = "check that the client (`atoll --version`) and the nodes (`atoll status`) run the same \
+         version";
 
-/// The same for what a node has refused, a line for each code.
-fn advice_on(failure: &Failure, asked: Asked) -> (Exit, String) {
+/// Returns the exit code and hint for an error code reported by a node.
+fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, String) {
     use ErrorCode as E;
-    let away = match missing(failure) {
-        missing if missing.is_empty() => "atoll status shows who is away".into(),
-        missing => format!("bring the owners back ({missing}; atoll status shows more)"),
+    let restore_owners = match describe_failed_replicas(failure) {
+        missing if missing.is_empty() => "run `atoll status` to see which nodes are down".into(),
+        missing => format!("restore the owners ({missing}; see `atoll status`)"),
     };
-    let fewer = match asked.writes() {
-        true => "accept fewer acknowledgements with -w",
-        false => "accept fewer answers with -r",
+    let lower_quorum = match request_class.writes() {
+        true => "lower the write quorum with -w",
+        false => "lower the read quorum with -r",
     };
-    let (away_or_fewer, longer) = match asked {
-        Asked::Agree | Asked::Transact | Asked::ReadAgreed => {
-            (away.clone(), format!("a longer --timeout; {away}"))
+    let (restore_or_lower, raise_timeout) = match request_class {
+        RequestClass::StrongWrite | RequestClass::Transact | RequestClass::StrongRead => {
+            (restore_owners.clone(), format!("increase --timeout; {restore_owners}"))
         }
-        _ => (format!("{away}, or {fewer}"), format!("a longer --timeout, or {fewer}; {away}")),
+        _ => (
+            format!("{restore_owners}, or {lower_quorum}"),
+            format!("increase --timeout, or {lower_quorum}; {restore_owners}"),
+        ),
     };
-    let more_hints = format!("{away}, or raise hint_bytes_per_owner_max");
-    let later = match failure.retry_after_ms {
-        0 => IN_A_MOMENT.into(),
-        ms => format!("the same again after {ms} ms; atoll status if it goes on"),
+    let more_hints = format!("{restore_owners}, or raise hint_bytes_per_owner_max");
+    let retry_later = match failure.retry_after_ms {
+        0 => RETRY_SHORTLY.into(),
+        ms => format!("retry after {ms} ms; if the error persists, run `atoll status`"),
     };
     let (exit, hint) = match failure.code {
-        // the text says how to keep the rule, or what to wait for
+        // the message already includes the next step
         E::BadQuorum
         | E::KeyLength
         | E::ValueTooLarge
         | E::UnknownBucket
         | E::RingRejected
         | E::BadOperation
-        | E::KeepsItsValue
+        | E::MaxCannotDecrease
         | E::BadBucket
         | E::BadFaults
         | E::BadGrant => (Exit::Refused, ""),
         E::TooManyElements | E::TooManySessions | E::CounterOverflow => (Exit::Conflict, ""),
         E::ConditionNotMet | E::NotANumber | E::TokenTooOld => (Exit::Conflict, ""),
-        E::TransactionAborted => (Exit::Conflict, "the same again; a longer --timeout"),
+        E::TransactionAborted => (Exit::Conflict, "retry, possibly with a longer --timeout"),
         E::OutcomeForgotten => (Exit::Other, ""),
         E::PositionLost => (Exit::PositionLost, ""),
         E::PositionTrimmed => (Exit::PositionTrimmed, ""),
         E::SessionNotSatisfied => (Exit::QuorumNotMet, ""),
-        E::NothingThere => (Exit::NotFound, ""), // and nothing need be done
-        E::ContextMalformed => (Exit::Refused, "copy the whole context from atoll get KEY -o json"),
+        E::NothingToDelete => (Exit::NotFound, ""), // no action is needed
+        E::ContextMalformed => {
+            (Exit::Refused, "copy the complete context from `atoll get KEY -o json`")
+        }
         E::ContextOtherKey => {
-            (Exit::Refused, "the context that atoll get KEY -o json shows of this key")
+            (Exit::Refused, "use the context that `atoll get KEY -o json` returns for this key")
         }
         E::ContextOtherCluster => (
             Exit::Refused,
-            "atoll get KEY -o json in this cluster; does --cluster name the one you mean?",
+            "use a context from `atoll get KEY -o json` in this cluster, and check --cluster",
         ),
-        E::ContextNeeded => (Exit::Refused, "--context with what atoll get KEY -o json shows"),
+        E::ContextNeeded => {
+            (Exit::Refused, "pass --context with the value from `atoll get KEY -o json`")
+        }
         E::WrongKind => (
             Exit::Refused,
-            "atoll get KEY reads every kind; --bucket names another bucket, atoll bucket list shows their kinds",
+            "use `atoll get KEY`, which reads any kind, or select another bucket with \
+                 --bucket; `atoll bucket list` shows their kinds",
         ),
-        E::BadPage => (Exit::Refused, "the listing once more without --page"),
+        E::BadPage => (Exit::Refused, "restart the listing without --page"),
         E::FaultsNotAllowed => (Exit::Refused, "start the node with --allow-faults"),
         E::TooManySiblings => (
             Exit::Conflict,
-            "put without --blind: it replaces all siblings with your value; or atoll siblings KEY --keep N",
+            "put without --blind to replace all siblings, or run `atoll siblings KEY --keep N`",
         ),
         E::BucketExists => {
-            (Exit::Conflict, "another name; atoll bucket list shows those that are taken")
+            (Exit::Conflict, "choose another name; `atoll bucket list` shows the names in use")
         }
-        E::BucketDropped => (Exit::Conflict, "atoll bucket list shows those there are"),
+        E::BucketDropped => (Exit::Conflict, "run `atoll bucket list` to see the existing buckets"),
         E::TooManyBuckets => (
             Exit::Conflict,
-            "one bucket for several purposes, told apart by a prefix of the keys (dropped ones count too)",
+            "share a bucket by using key prefixes (dropped buckets count toward the limit)",
         ),
-        // the read before a change: how much it needs follows from -w, and less of that needs more here
-        E::ReadQuorumNotMet if asked.writes() => (Exit::QuorumNotMet, &*away),
+        // the quorum of the read before a write is derived from -w, and lowering -w would raise it
+        E::ReadQuorumNotMet if request_class.writes() => (Exit::QuorumNotMet, &*restore_owners),
         E::WriteQuorumNotMet | E::ReadQuorumNotMet | E::NoOwnerReachable => {
-            (Exit::QuorumNotMet, &*away_or_fewer)
+            (Exit::QuorumNotMet, &*restore_or_lower)
         }
         E::RingFrozen => (
             Exit::QuorumNotMet,
-            "bring voters back: atoll status names them; until then data is read and written as ever",
+            "restore the voters listed by `atoll status`; reads and writes are not affected",
         ),
-        E::DeadlinePassed => (Exit::Timeout, &*longer),
+        E::DeadlinePassed => (Exit::Timeout, &*raise_timeout),
         E::NotPermitted if failure.detail.contains("atoll cluster") => (Exit::Other, ""),
         E::NotPermitted => (
             Exit::Other,
-            "a profile whose certificate has that role: --cluster FILE, made by atoll cluster client-cert",
+            "pass --cluster FILE with a profile that has this role; create one with `atoll \
+                 cluster client-cert`",
         ),
-        E::Malformed => (Exit::Other, SAME_VERSION),
+        E::Malformed => (Exit::Other, CHECK_VERSIONS),
         E::OtherCluster => {
-            (Exit::Other, "--cluster names another one; atoll testnet ls shows those here")
+            (Exit::Other, "check --cluster; `atoll testnet ls` lists the local testnets")
         }
-        E::Removed => (Exit::Other, "another node: atoll status shows the members"),
-        E::Overloaded => (Exit::Other, &*later),
-        E::StaleView => (Exit::Other, "the same again; atoll ring moves shows what changes"),
+        E::Removed => (Exit::Other, "use another node; `atoll status` lists the members"),
+        E::Overloaded => (Exit::Other, &*retry_later),
+        E::StaleView => {
+            (Exit::Other, "retry; `atoll ring moves` shows the topology change in progress")
+        }
         E::HintsFull => (Exit::Other, &*more_hints),
-        E::Rising => (Exit::Other, "another node, or wait: atoll status"),
+        E::Starting => (
+            Exit::Other,
+            "use another node, or wait until `atoll status` shows that it has started",
+        ),
         E::Corrupt => (
             Exit::Other,
-            "another node with --via; atoll repair status shows how far the mending is",
+            "use another node with --via; `atoll repair status` shows the repair progress",
         ),
         E::ReadOnly => (
             Exit::Other,
-            "make room on that node's disk: atoll status says how much it has; or another node with --via",
+            "free disk space on that node (see `atoll status`), or use another node with --via",
         ),
-        E::Stopping => (Exit::Other, "the same again through another node; atoll status"),
-        E::ClockOff => (
+        E::Stopping => (Exit::Other, "retry through another node; see `atoll status`"),
+        E::ClockSkew => (
             Exit::Other,
-            "set that node's clock: atoll status shows by how much; or --via another node",
+            "correct that node's clock (`atoll status` shows the offset), or use another \
+                 node with --via",
         ),
-        E::Internal => (Exit::Other, "report it, with this text and the log of the node"),
+        E::Internal => {
+            (Exit::Other, "report this as a bug, including this message and the node's log")
+        }
     };
     (exit, hint.to_owned())
 }
@@ -287,100 +319,101 @@ mod tests {
     fn refused(code: ErrorCode) -> Failure {
         Failure {
             code,
-            effect: Effect::NotApplied,
-            got: 0,
+            effect: WriteEffect::NotApplied,
+            received: 0,
             needed: 0,
             retry_after_ms: 0,
-            detail: "as the node says".into(),
+            detail: "detail from the node".into(),
             receipt: None,
         }
     }
 
-    /// Every code ends the program with a number that scripts rely on, and says what to do next, or its own text does.
+    /// Scripts rely on the exit codes. A code has no hint only if its message includes the next
+    /// step.
     #[test]
-    fn every_error_has_a_number_and_a_hint() {
+    fn every_error_code_has_an_exit_code_and_a_hint() {
         use ErrorCode as E;
-        let (told, done) = (true, false);
+        let (with_hint, no_hint) = (true, false);
         let expected = [
-            (E::BadQuorum, 2, done),
-            (E::KeyLength, 2, done),
-            (E::ValueTooLarge, 2, done),
-            (E::ContextMalformed, 2, told),
-            (E::ContextOtherKey, 2, told),
-            (E::ContextOtherCluster, 2, told),
-            (E::ContextNeeded, 2, told),
-            (E::UnknownBucket, 2, done),
-            (E::NotPermitted, 1, told),
-            (E::Malformed, 1, told),
-            (E::OtherCluster, 1, told),
-            (E::TooManySiblings, 8, told),
-            (E::RingRejected, 2, done),
-            (E::Removed, 1, told),
-            (E::WrongKind, 2, told),
-            (E::BadOperation, 2, done),
-            (E::TooManyElements, 8, done),
-            (E::TooManySessions, 8, done),
-            (E::CounterOverflow, 8, done),
-            (E::KeepsItsValue, 2, done),
-            (E::NothingThere, 3, done),
-            (E::BadPage, 2, told),
-            (E::FaultsNotAllowed, 2, told),
-            (E::BadFaults, 2, done),
-            (E::BadGrant, 2, done),
-            (E::BadBucket, 2, done),
-            (E::BucketExists, 8, told),
-            (E::BucketDropped, 8, told),
-            (E::TooManyBuckets, 8, told),
-            (E::ConditionNotMet, 8, done),
-            (E::TokenTooOld, 8, done),
-            (E::TransactionAborted, 8, told),
-            (E::NotANumber, 8, done),
-            (E::PositionLost, 15, done),
-            (E::PositionTrimmed, 16, done),
-            (E::WriteQuorumNotMet, 6, told),
-            (E::ReadQuorumNotMet, 6, told),
-            (E::NoOwnerReachable, 6, told),
-            (E::DeadlinePassed, 7, told),
-            (E::Overloaded, 1, told),
-            (E::StaleView, 1, told),
-            (E::HintsFull, 1, told),
-            (E::Rising, 1, told),
-            (E::RingFrozen, 6, told),
-            (E::SessionNotSatisfied, 6, done),
-            (E::OutcomeForgotten, 1, done),
-            (E::Corrupt, 1, told),
-            (E::ReadOnly, 1, told),
-            (E::Stopping, 1, told),
-            (E::ClockOff, 1, told),
-            (E::Internal, 1, told),
+            (E::BadQuorum, 2, no_hint),
+            (E::KeyLength, 2, no_hint),
+            (E::ValueTooLarge, 2, no_hint),
+            (E::ContextMalformed, 2, with_hint),
+            (E::ContextOtherKey, 2, with_hint),
+            (E::ContextOtherCluster, 2, with_hint),
+            (E::ContextNeeded, 2, with_hint),
+            (E::UnknownBucket, 2, no_hint),
+            (E::NotPermitted, 1, with_hint),
+            (E::Malformed, 1, with_hint),
+            (E::OtherCluster, 1, with_hint),
+            (E::TooManySiblings, 8, with_hint),
+            (E::RingRejected, 2, no_hint),
+            (E::Removed, 1, with_hint),
+            (E::WrongKind, 2, with_hint),
+            (E::BadOperation, 2, no_hint),
+            (E::TooManyElements, 8, no_hint),
+            (E::TooManySessions, 8, no_hint),
+            (E::CounterOverflow, 8, no_hint),
+            (E::MaxCannotDecrease, 2, no_hint),
+            (E::NothingToDelete, 3, no_hint),
+            (E::BadPage, 2, with_hint),
+            (E::FaultsNotAllowed, 2, with_hint),
+            (E::BadFaults, 2, no_hint),
+            (E::BadGrant, 2, no_hint),
+            (E::BadBucket, 2, no_hint),
+            (E::BucketExists, 8, with_hint),
+            (E::BucketDropped, 8, with_hint),
+            (E::TooManyBuckets, 8, with_hint),
+            (E::ConditionNotMet, 8, no_hint),
+            (E::TokenTooOld, 8, no_hint),
+            (E::TransactionAborted, 8, with_hint),
+            (E::NotANumber, 8, no_hint),
+            (E::PositionLost, 15, no_hint),
+            (E::PositionTrimmed, 16, no_hint),
+            (E::WriteQuorumNotMet, 6, with_hint),
+            (E::ReadQuorumNotMet, 6, with_hint),
+            (E::NoOwnerReachable, 6, with_hint),
+            (E::DeadlinePassed, 7, with_hint),
+            (E::Overloaded, 1, with_hint),
+            (E::StaleView, 1, with_hint),
+            (E::HintsFull, 1, with_hint),
+            (E::Starting, 1, with_hint),
+            (E::RingFrozen, 6, with_hint),
+            (E::SessionNotSatisfied, 6, no_hint),
+            (E::OutcomeForgotten, 1, no_hint),
+            (E::Corrupt, 1, with_hint),
+            (E::ReadOnly, 1, with_hint),
+            (E::Stopping, 1, with_hint),
+            (E::ClockSkew, 1, with_hint),
+            (E::Internal, 1, with_hint),
         ];
         let codes: Vec<E> = expected.iter().map(|(code, ..)| *code).collect();
-        assert_eq!(codes, E::ALL, "a code without a line here");
+        assert_eq!(codes, E::ALL, "an error code is missing from this table");
         for (code, exit, hint) in expected {
-            for asked in [
-                Asked::Read,
-                Asked::ReadAgreed,
-                Asked::Write,
-                Asked::Count,
-                Asked::CountOnce,
-                Asked::Merge,
+            for request_class in [
+                RequestClass::Read,
+                RequestClass::StrongRead,
+                RequestClass::Write,
+                RequestClass::Increment,
+                RequestClass::IdempotentIncrement,
+                RequestClass::Idempotent,
             ] {
-                let failed = failure(asked, &RequestError::Failed(Box::new(refused(code))));
+                let failed = failure(request_class, &RequestError::Failed(Box::new(refused(code))));
                 assert_eq!(failed.exit as u8, exit, "{code:?}");
-                assert_eq!(failed.hint.is_some(), hint, "{code:?} {asked:?}");
-                assert!(failed.what.contains("as the node says"), "{}", failed.what);
-                let nothing = failed.what.contains("nothing was stored anywhere");
-                assert_eq!(nothing, asked.writes(), "{}", failed.what);
+                assert_eq!(failed.hint.is_some(), hint, "{code:?} {request_class:?}");
+                assert!(failed.message.contains("detail from the node"), "{}", failed.message);
+                let nothing = failed.message.contains("the write was not applied");
+                assert_eq!(nothing, request_class.writes(), "{}", failed.message);
                 let hint = failed.hint.unwrap_or_default();
                 assert!(!hint.ends_with('.') && !hint.contains("  "), "{hint:?}");
             }
         }
     }
 
-    fn half_stored(effect: Effect) -> RequestError {
-        let line = |node, stands_in_for, outcome| ReplicaReport {
+    fn partial_write(effect: WriteEffect) -> RequestError {
+        let line = |node, fallback_for, outcome| ReplicaReport {
             node,
-            stands_in_for,
+            fallback_for,
             outcome,
             micros: 900,
         };
@@ -392,71 +425,86 @@ mod tests {
             owners_needed: 0,
             durable_needed: 3,
             replicas: vec![
-                line(1, None, Outcome::Durable),
-                line(2, None, Outcome::Down),
-                line(3, None, Outcome::Silent),
-                line(4, Some(2), Outcome::Durable),
+                line(1, None, ReplicaOutcome::Durable),
+                line(2, None, ReplicaOutcome::Down),
+                line(3, None, ReplicaOutcome::Silent),
+                line(4, Some(2), ReplicaOutcome::Durable),
             ],
             hinted: vec![2],
             unhinted: vec![],
             repaired: vec![],
             trace: None,
-            agreed: None,
+            consensus: None,
         };
         let code = ErrorCode::WriteQuorumNotMet;
         let receipt = Some(Box::new(receipt));
         RequestError::Failed(Box::new(Failure { effect, receipt, ..refused(code) }))
     }
 
-    /// A quorum error says who answered, what is stored where, whether it may become visible, and what to do next; whether to
-    /// repeat it depends on what it was.
     #[test]
-    fn a_lost_write_says_where_it_is_and_what_to_do() {
-        let says = |asked, effect, parts: &[&str]| {
-            let failed = failure(asked, &half_stored(effect));
-            let all = format!("{} try {}", failed.what, failed.hint.unwrap_or_default());
+    fn quorum_error_reports_replicas_effect_and_retry_advice() {
+        let assert_mentions = |request_class, effect, parts: &[&str]| {
+            let failed = failure(request_class, &partial_write(effect));
+            let all = format!("{} try {}", failed.message, failed.hint.unwrap_or_default());
             parts.iter().for_each(|part| assert!(all.contains(part), "no `{part}` in: {all}"));
         };
-        let everywhere = [
+        let expected = [
             "n1 coordinated: n1 durable 0.9 ms, n2 down, n3 silent, n4 for n2 durable 0.9 ms",
-            "it IS stored, fsynced, on n1, n4 (in place of n2): it may become visible and will spread",
-            "hints will bring it to n2",
-            "bring the owners back (n2 is down, n3 is silent; atoll status shows more)",
-            "accept fewer acknowledgements with -w",
+            "the write WAS fsynced on n1, n4 (fallback for n2) and is not rolled back: it \
+                 may become visible",
+            "hinted handoff will deliver it to n2",
+            "restore the owners (n2 is down, n3 did not respond; see `atoll status`)",
+            "lower the write quorum with -w",
         ];
-        says(Asked::Write, Effect::Applied(2), &everywhere);
-        says(Asked::Write, Effect::Applied(2), &["repeating it with the same --context is safe"]);
-        says(Asked::Count, Effect::Applied(2), &["do not repeat it"]);
-        says(Asked::CountOnce, Effect::Applied(2), &["with the same --operation is safe"]);
-        says(
-            Asked::Merge,
-            Effect::Unknown,
-            &["repeating it is safe", "is unknown: it may become visible"],
+        assert_mentions(RequestClass::Write, WriteEffect::Applied(2), &expected);
+        assert_mentions(
+            RequestClass::Write,
+            WriteEffect::Applied(2),
+            &["retrying with the same --context is safe"],
         );
-        let failed = failure(Asked::Read, &half_stored(Effect::NotApplied));
-        assert!(!failed.what.contains("stored"), "{}", failed.what);
-        assert!(failed.hint.is_some_and(|hint| hint.contains("fewer answers with -r")));
-        let failed = failure(Asked::ReadAgreed, &half_stored(Effect::NotApplied));
-        assert!(failed.hint.is_some_and(|hint| !hint.contains("-r")), "a majority it must be");
+        assert_mentions(RequestClass::Increment, WriteEffect::Applied(2), &["do not retry"]);
+        assert_mentions(
+            RequestClass::IdempotentIncrement,
+            WriteEffect::Applied(2),
+            &["with the same --operation is safe"],
+        );
+        assert_mentions(
+            RequestClass::Idempotent,
+            WriteEffect::Unknown,
+            &["retrying is safe", "is unknown: the write may become visible"],
+        );
+        let failed = failure(RequestClass::Read, &partial_write(WriteEffect::NotApplied));
+        assert!(!failed.message.contains("applied"), "{}", failed.message);
+        assert!(failed.hint.is_some_and(|hint| hint.contains("lower the read quorum with -r")));
+        let failed = failure(RequestClass::StrongRead, &partial_write(WriteEffect::NotApplied));
+        assert!(
+            failed.hint.is_some_and(|hint| !hint.contains("-r")),
+            "strong reads always need a majority"
+        );
     }
 
-    /// What came to no answer at all says whether it may have been done.
     #[test]
-    fn without_an_answer_a_write_is_unsure_and_a_read_is_not() {
-        let silent = RequestError::TimedOut { node: "n1".into(), ms: 1000 };
-        let failed = failure(Asked::Count, &silent);
+    fn timeout_has_unknown_outcome_for_writes_but_not_for_reads() {
+        let timed_out = RequestError::TimedOut { node: "n1".into(), ms: 1000 };
+        let failed = failure(RequestClass::Increment, &timed_out);
         assert_eq!(failed.exit, Exit::Timeout);
-        assert!(failed.what.contains("is unknown"), "{}", failed.what);
-        assert!(failed.hint.is_some_and(|hint| hint.contains("do not repeat it")));
-        let failed = failure(Asked::Read, &silent);
-        assert!(!failed.what.contains("unknown"), "{}", failed.what);
+        assert!(failed.message.contains("is unknown"), "{}", failed.message);
+        assert!(failed.hint.is_some_and(|hint| hint.contains("do not retry")));
+        let failed = failure(RequestClass::Read, &timed_out);
+        assert!(!failed.message.contains("unknown"), "{}", failed.message);
         assert!(failed.hint.is_some_and(|hint| hint.contains("--timeout")));
-        let gone = RequestError::Unreachable { tried: vec![("n1".into(), "refused".into())] };
-        assert!(failure(Asked::Write, &gone).what.contains("nothing was stored anywhere"));
-        let crowd = RequestError::Unreachable { tried: vec![("n1".into(), NOT_YET.into())] };
-        assert!(failure(Asked::Write, &crowd).hint.is_some_and(|hint| hint.contains("busy")));
-        let held_back = failure(Asked::Count, &RequestError::HeldBack);
-        assert!(held_back.what.contains("nothing was stored anywhere"), "{}", held_back.what);
-        assert!(held_back.hint.is_some_and(|hint| hint.contains("the same again")));
+        let unreachable =
+            RequestError::Unreachable { tried: vec![("n1".into(), "refused".into())] };
+        assert!(
+            failure(RequestClass::Write, &unreachable)
+                .message
+                .contains("the write was not applied")
+        );
+        let busy =
+            RequestError::Unreachable { tried: vec![("n1".into(), NOT_CONNECTED_YET.into())] };
+        assert!(failure(RequestClass::Write, &busy).hint.is_some_and(|hint| hint.contains("busy")));
+        let held_back = failure(RequestClass::Increment, &RequestError::Throttled);
+        assert!(held_back.message.contains("the write was not applied"), "{}", held_back.message);
+        assert!(held_back.hint.is_some_and(|hint| hint.contains("retry shortly")));
     }
 }

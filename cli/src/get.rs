@@ -1,108 +1,118 @@
-//! `atoll get`: all current values of a key.
+//! `atoll get`: reads the current values of a key.
 
-use atoll_client::{ReadReply, Reading, Repair};
+use atoll_client::{ReadRepairMode, ReadReply, ReadValue};
 use clap::{
     Args as ClapArgs,
     builder::{PossibleValuesParser, TypedValueParser},
 };
 
 use crate::{
-    exit::{Exit, Failed, Result},
-    failure::unanswered,
-    name::Name,
-    only_if::UnderLock,
-    output::Format,
+    exit::{CliError, CliResult, Exit},
+    failure::read_error,
+    name::ByteName,
+    only_if::FencingFlags,
+    output::OutputFormat,
     reading,
-    request::Choices,
+    request::RequestFlags,
     session_client::SessionClient,
     stdio,
 };
 
-/// Read all current values of a key.
+/// Read the current values of a key.
 ///
-/// More than one value means that they were written without knowledge of each other (siblings). A put replaces all that
-/// were read.
+/// A key has several values (siblings) if they were written concurrently. A put replaces all the
+/// siblings that it read.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
   atoll get cart:7
-  atoll get cart:7 -r 1 --via n3        one answer, from n3: fast, and perhaps stale
-  atoll get cart:7 --strict             two owners, and no fallback: sees every write that two owners have
-  atoll get page --bucket wiki --token \"$ATOLL_LOCK_TOKEN\"   nobody with an older token changes it any more
-  atoll get photo --raw > photo.jpg     exactly the bytes; exits 8 if there are siblings")]
-pub struct Args {
-    /// The key
-    key: Name,
+  atoll get cart:7 -r 1 --via n3        read one replica through n3: fast, but possibly stale
+  atoll get cart:7 --strict             read two owners: sees every write acknowledged by two owners
+  atoll get photo --raw > photo.jpg     write the exact bytes; exits with 8 if there are siblings
+  atoll get page --bucket wiki --fencing-token \"$ATOLL_LOCK_TOKEN\"
+                                        also reject later writes with an older fencing token")]
+pub struct GetArgs {
+    /// Key to read
+    key: ByteName,
 
-    /// Write the value's bytes and nothing else; exits 8 if there is more than one value
+    /// Print only the raw bytes of the value; exit with 8 if there are siblings
     #[arg(long)]
     raw: bool,
 
-    /// Exit 8 if there is more than one value
+    /// Exit with 8 if there are siblings
     #[arg(long)]
     no_siblings: bool,
 
-    /// What happens to owners that are behind: async repairs them after the answer, blocking before it, so that no later
-    /// quorum read sees less, none leaves them [default: the bucket's, else async]
-    #[arg(long, value_name = "MODE", value_parser = repairs())]
-    repair: Option<Repair>,
+    /// Read repair mode: async repairs stale owners after responding, blocking repairs them first
+    /// so that no later quorum read returns older data, none disables it [default: the bucket's
+    /// mode, or async]
+    #[arg(long, value_name = "MODE", value_parser = repair_mode_parser())]
+    repair: Option<ReadRepairMode>,
 
     #[command(flatten)]
-    under: UnderLock,
+    fencing: FencingFlags,
 
     #[command(flatten)]
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
-/// The repair modes, by their words.
-pub fn repairs() -> impl TypedValueParser<Value = Repair> {
-    PossibleValuesParser::new(Repair::ALL.map(Repair::word)).map(|word| {
-        let mode = Repair::ALL.into_iter().find(|mode| mode.word() == word);
-        mode.expect("the parser lets no other word through")
+/// Returns the parser for read repair modes.
+pub fn repair_mode_parser() -> impl TypedValueParser<Value = ReadRepairMode> {
+    PossibleValuesParser::new(ReadRepairMode::ALL.map(ReadRepairMode::as_str)).map(|label| {
+        let mode = ReadRepairMode::ALL.into_iter().find(|mode| mode.as_str() == label);
+        mode.expect("the parser accepts only repair modes")
     })
 }
 
 /// Runs the command.
-pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
-    let mut caller = SessionClient::connect(&args.choices, cluster).await?;
-    caller.options.repair = args.repair;
-    caller.options.token = args.under.token.unwrap_or(0);
-    let read = caller.read(&args.key).await;
-    caller.close().await;
+pub async fn run(args: GetArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+    session.options.repair = args.repair;
+    session.options.token = args.fencing.fencing_token.unwrap_or(0);
+    let read = session.read(&args.key).await;
+    session.close().await;
     let read = read?;
-    let telling = caller.telling(format);
+    let output_options = session.output_options(format);
     if !args.raw && !args.no_siblings {
-        return reading::show("atoll.get/v1", &args.key, &read, &telling);
+        return reading::show("atoll.get/v1", &args.key, &read, &output_options);
     }
-    let several = match &read.reading {
-        Reading::Register(siblings) => siblings.len(),
+    let count = match &read.reading {
+        ReadValue::Register(siblings) => siblings.len(),
         _ => 1,
     };
-    if several > 1 {
-        let what = format!("`{}` has {several} values, and one was asked for", args.key);
-        return Err(Failed::new(Exit::Conflict, what).hint(format!("atoll siblings {}", args.key)));
+    if count > 1 {
+        let message =
+            format!("`{}` has {count} siblings, but a single value was requested", args.key);
+        return Err(
+            CliError::new(Exit::Conflict, message).hint(format!("atoll siblings {}", args.key))
+        );
     }
     match args.raw {
         true => raw(&args.key, read),
-        false => reading::show("atoll.get/v1", &args.key, &read, &telling),
+        false => reading::show("atoll.get/v1", &args.key, &read, &output_options),
     }
 }
 
-fn raw(key: &Name, read: ReadReply) -> Result<()> {
-    let read = read.into_values().map_err(unanswered)?;
+fn raw(key: &ByteName, read: ReadReply) -> CliResult<()> {
+    let read = read.into_values().map_err(read_error)?;
     let Some(value) = read.values.first() else {
-        return Err(Failed::new(Exit::NotFound, format!("`{key}` has no value")));
+        return Err(CliError::new(Exit::NotFound, format!("`{key}` has no value")));
     };
-    if stdio::is_terminal() && std::str::from_utf8(&value.bytes).map_or(true, has_commands) {
-        let what = format!("the value of `{key}` holds bytes that a terminal would obey, not show");
+    if stdio::is_terminal()
+        && std::str::from_utf8(&value.bytes).map_or(true, has_control_characters)
+    {
+        let message = format!(
+            "the value of `{key}` contains binary data or control characters that are \
+                 unsafe to print to a terminal"
+        );
         return Err(
-            Failed::refused(what).hint("send it to a file or through a pipe, or leave --raw out")
+            CliError::refused(message).hint("redirect the output to a file or pipe, or omit --raw")
         );
     }
     stdio::raw(&value.bytes);
     Ok(())
 }
 
-fn has_commands(text: &str) -> bool {
-    text.chars().any(|c| !matches!(c, '\n' | '\t') && stdio::steers(c))
+fn has_control_characters(text: &str) -> bool {
+    text.chars().any(|c| !matches!(c, '\n' | '\t') && stdio::is_terminal_control(c))
 }

@@ -1,20 +1,21 @@
-//! Waiting for the signals that ask a command to stop.
+//! Handles the signals that stop a command.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::exit::{Exit, Failed, Result};
+use crate::exit::{CliError, CliResult, Exit};
 
-/// Ctrl-C, SIGTERM, or the end of the terminal. From the moment it is expected none of them ends us by itself.
+/// A listener for SIGINT, SIGTERM and SIGHUP. Once it is installed, these signals no longer
+/// terminate the process.
 pub struct Interrupt {
     signals: [Signal; 3],
 }
 
 impl Interrupt {
-    /// Begins to listen.
-    pub fn expect() -> Result<Interrupt> {
+    /// Installs the signal handlers.
+    pub fn install() -> CliResult<Interrupt> {
         let listen = |kind| {
             let failed =
-                |error| Failed::new(Exit::Other, format!("cannot listen for Ctrl-C: {error}"));
+                |error| CliError::new(Exit::Other, format!("cannot listen for Ctrl-C: {error}"));
             signal(kind).map_err(failed)
         };
         let signals = [
@@ -25,12 +26,12 @@ impl Interrupt {
         Ok(Interrupt { signals })
     }
 
-    /// Waits for one of them.
-    pub async fn comes(mut self) {
+    /// Waits for the first signal.
+    pub async fn wait(mut self) {
         self.next().await;
     }
 
-    /// Waits for the next of them.
+    /// Waits for the next signal.
     pub async fn next(&mut self) {
         let [interrupt, terminate, hangup] = &mut self.signals;
         tokio::select! { biased;

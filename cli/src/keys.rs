@@ -1,4 +1,4 @@
-//! `atoll keys`: which keys of a bucket have a value, a page at a time.
+//! `atoll keys`: lists the keys of a bucket, page by page.
 
 use atoll_output::key::{self, page_text, parse_page};
 use atoll_wire::bucket::DEFAULT_BUCKET;
@@ -7,63 +7,64 @@ use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::{
-    exit::{Failed, Result},
-    name::Name,
-    output::{self, Format},
-    receipt::{self, Asked},
-    request::{Choices, connect},
+    exit::{CliError, CliResult},
+    name::ByteName,
+    output::{self, OutputFormat},
+    receipt::{self, RequestClass},
+    request::{RequestFlags, connect},
     stdio,
 };
 
-/// List the keys of a bucket that have a value.
+/// List the keys of a bucket.
 ///
-/// A full scan: keys have no order in a ring, so all partitions are gone through, whatever the prefix is. A page costs at most
-/// some 20,000 rows and may hold few keys. It is no snapshot: what is written behind the page is missing.
+/// Keys are not ordered, so this scans all partitions, even with --prefix. Each page scans at most
+/// about 20,000 rows and may contain few keys. The listing is not a snapshot: keys written during
+/// the scan may be missing.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
-  atoll keys                                    the first page of the bucket `default`
-  atoll keys --prefix cart: --all               all of them, page after page
-  atoll keys --bucket tags --page TOKEN         goes on where a page ended
+  atoll keys                                    first page of the bucket `default`
+  atoll keys --prefix cart: --all               all pages
+  atoll keys --bucket tags --page TOKEN         continue after a previous page
   atoll keys --all -o plain | wc -l
   atoll keys --prefix tmp: --all | while read -r key; do atoll del \"$key\"; done
   atoll keys --prefix tmp: --all -0 | xargs -0 -n 1 atoll del --
 
-Without -0 xargs takes a key with a space or a quote for other keys: use -0.
-A key that does not fit into a line, or that would be taken for something else, is printed as %%tmp%0Aa:
-behind %% each %XX is the byte XX. Every command takes a key in this form, too.")]
-pub struct Args {
-    /// Only keys that begin so
+Always use -0 with xargs, which otherwise splits keys at spaces and quotes.
+Keys that contain control characters or would be ambiguous are escaped, e.g. %%tmp%0Aa: after the
+%% prefix, %XX is the byte XX. Every command accepts keys in this form.")]
+pub struct KeysArgs {
+    /// List only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: Name,
+    prefix: ByteName,
 
-    /// Where to go on: the token that the page before ended with
+    /// Page token printed by the previous page
     #[arg(long, value_name = "TOKEN", value_parser = parse_page)]
     page: Option<Bytes>,
 
-    /// Most keys in a page, 1 to 1000
+    /// Maximum number of keys per page, from 1 to 1000
     #[arg(long, value_name = "KEYS", default_value_t = 1000, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
 
-    /// Go on to the end
+    /// List all pages
     #[arg(long)]
     all: bool,
 
-    /// End each key with NUL instead of a line end, and print its bytes as they are; only those that begin with %% or hold NUL
-    /// are escaped
+    /// Terminate keys with NUL instead of a newline, and escape only keys that start with %% or
+    /// contain NUL
     #[arg(short = '0', long)]
     null: bool,
 
     #[command(flatten)]
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
 /// Runs the command.
-pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
-    let options = args.choices.options()?;
-    args.choices.without_session()?;
-    if args.null && format == Format::Json {
-        return Err(Failed::refused("--null ends keys in a list, and JSON has none"));
+pub async fn run(args: KeysArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let options = args.request_flags.options()?;
+    args.request_flags.reject_session()?;
+    if args.null && format == OutputFormat::Json {
+        return Err(CliError::refused("--null cannot be used with JSON output"));
     }
     let client = connect(cluster).await?;
     let progress = if args.all { progress() } else { ProgressBar::hidden() };
@@ -76,9 +77,9 @@ pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()
             Err(error) => {
                 progress.finish_and_clear();
                 client.close().await;
-                let failed = receipt::failure(Asked::Read, &error);
+                let failed = receipt::failure(RequestClass::Read, &error);
                 return Err(match page.filter(|_| args.all) {
-                    Some(page) => failed.hint(format!("go on with --page {}", page_text(&page))),
+                    Some(page) => failed.hint(format!("resume with --page {}", page_text(&page))),
                     None => failed,
                 });
             }
@@ -87,12 +88,12 @@ pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()
         progress.set_position(listed.partitions_done.into());
         scanned += u64::from(listed.scanned);
         match format {
-            Format::Json => keys.extend_from_slice(&listed.keys),
-            Format::Table | Format::Plain => progress.suspend(|| {
-                listed.keys.iter().map(Name::from).for_each(|key| match args.null {
-                    // a terminal would obey some bytes
+            OutputFormat::Json => keys.extend_from_slice(&listed.keys),
+            OutputFormat::Table | OutputFormat::Plain => progress.suspend(|| {
+                listed.keys.iter().map(ByteName::from).for_each(|key| match args.null {
+                    // raw bytes are unsafe on a terminal
                     true if !stdio::is_terminal() => {
-                        stdio::raw(&[&key.before_nul()[..], b"\0"].concat());
+                        stdio::raw(&[&key.for_nul_separated_list()[..], b"\0"].concat());
                     }
                     true => stdio::raw(format!("{key}\0").as_bytes()),
                     false => println!("{key}"),
@@ -101,7 +102,7 @@ pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()
         }
         page = listed.next.clone();
         found |= !listed.keys.is_empty();
-        // a page may be empty, and who asks for one wants to see keys
+        // skip empty pages, so that a single page always shows some keys
         if (found && !args.all) || page.is_none() || !stdio::is_open() {
             break listed;
         }
@@ -109,14 +110,14 @@ pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()
     progress.finish_and_clear();
     client.close().await;
     let next = listed.next.as_ref().map(page_text);
-    if format == Format::Json {
+    if format == OutputFormat::Json {
         let bucket = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
         output::json(&key::list(bucket, &args.prefix, &keys, scanned, &listed));
     } else {
-        let (done, all) = (listed.partitions_done, listed.partitions);
-        eprintln!("\x1b[2m{done} of {all} partitions, {scanned} rows looked at\x1b[0m");
+        let (partitions_done, all) = (listed.partitions_done, listed.partitions);
+        eprintln!("\x1b[2m{partitions_done} of {all} partitions, {scanned} rows scanned\x1b[0m");
         if let Some(next) = next {
-            eprintln!("\x1b[2mmore: --page {next}\x1b[0m");
+            eprintln!("\x1b[2mnext page: --page {next}\x1b[0m");
         }
     }
     Ok(())
@@ -124,5 +125,5 @@ pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()
 
 fn progress() -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:30} {pos} of {len} partitions  {eta} left");
-    ProgressBar::new(1).with_style(style.expect("a good template"))
+    ProgressBar::new(1).with_style(style.expect("valid template"))
 }

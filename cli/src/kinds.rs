@@ -1,73 +1,73 @@
-//! Values that merge: what users do with each kind beside put, get and del.
+//! Commands for CRDT values.
 //!
-//! | command | kind | concurrent changes |
+//! | command | kind | concurrent updates |
 //! |---|---|---|
-//! | `counter` | counter | add up, each once |
-//! | `set` | set | an add wins over a remove that had not seen it |
-//! | `flag` | flag | on wins over an off that had not seen it |
-//! | `max` | max | the greatest number stays |
-//! | `map` | map | each field as its kind says |
+//! | `counter` | counter | are summed, each exactly once |
+//! | `set` | set | an add wins over a concurrent remove |
+//! | `flag` | flag | `on` wins over a concurrent `off` |
+//! | `max` | max | the greatest number wins |
+//! | `map` | map | each field merges according to its kind |
 //!
 //! `atoll get` reads every kind; `atoll del` deletes every kind but `max`.
 
 use atoll_client::{ContextToken, Kind, Operation, WriteReply};
-use atoll_output::choices::parse_context;
+use atoll_output::options::parse_context;
 use clap::{Args, Subcommand};
 
 use crate::{
-    exit::{Exit, Failed, Result},
-    name::Name,
-    output::Format,
+    exit::{CliError, CliResult, Exit},
+    name::ByteName,
+    output::OutputFormat,
     put, reading,
-    request::Choices,
+    request::RequestFlags,
     session_client::SessionClient,
 };
 
 pub mod map;
 
-/// What can be done with a counter.
+/// Read and update counters.
 #[derive(Subcommand)]
 #[command(after_help = "\
 Examples:
   atoll bucket create visits --kind counter
-  atoll counter incr home --bucket visits
-  atoll counter incr home 5 --bucket visits --session mine   what the session reads next includes it
-  atoll counter get home --bucket visits -r 1
+  atoll counter incr index --bucket visits
+  atoll counter incr index 5 --bucket visits --session mine   later reads in the session include it
+  atoll counter get index --bucket visits -r 1
+  atoll counter incr index --bucket visits --operation $(openssl rand -hex 16)   safe to retry
 
-  atoll counter incr home --bucket visits --operation $(openssl rand -hex 16)   may be repeated: counts once
-
-Counting needs no files: the cluster adds up. An increment that ended `unknown` may have counted, so do not repeat it, unless
-it had a number (--operation): with the same number it counts once, however often it is sent. A counter remembers 10,000 numbers.")]
+The cluster sums the increments, so the client keeps no state. An increment with an unknown outcome
+may have been applied. Retry it only if it had an operation ID (--operation): all attempts with the
+same ID count once. A counter remembers 10,000 operation IDs.")]
 pub enum CounterCommand {
-    /// Add to a counter
-    Incr(ByArgs),
-    /// Subtract from a counter
-    Decr(ByArgs),
+    /// Increment a counter
+    Incr(IncrementArgs),
+    /// Decrement a counter
+    Decr(IncrementArgs),
     /// Read a counter
     Get(KeyArgs),
 }
 
-/// What can be done with a set.
+/// Read and update add-wins sets.
 #[derive(Subcommand)]
 #[command(after_help = "\
 Examples:
   atoll bucket create tags --kind set
   atoll set add photo:7 sea sunset --bucket tags
-  atoll set rem photo:7 sunset --bucket tags     reads first, strictly, and removes what it saw
-  atoll set has photo:7 sea --bucket tags        exits 3 if it has not
+  atoll set rem photo:7 sunset --bucket tags     does a strict read, then removes what it observed
+  atoll set has photo:7 sea --bucket tags        exits with 3 if the element is absent
   atoll set members photo:7 --bucket tags")]
 pub enum SetCommand {
-    /// Add elements
+    /// Add elements to a set
     Add(ElementsArgs),
-    /// Remove elements, as far as they are seen: one that is added meanwhile stays
+    /// Remove elements from a set; a concurrent add wins
     Rem(ElementsArgs),
-    /// Whether an element is in the set; exits 3 if not
+    /// Test whether a set contains an element; exit with 3 if not
     Has(HasArgs),
-    /// All elements
+    /// List the elements of a set
     Members(KeyArgs),
 }
 
-/// What can be done with a flag.
+/// Read and update enable-wins flags.
 #[derive(Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -75,15 +75,15 @@ Examples:
   atoll flag on dark-mode --bucket switches
   atoll flag get dark-mode --bucket switches")]
 pub enum FlagCommand {
-    /// Switch it on
+    /// Enable a flag
     On(KeyArgs),
-    /// Switch it off, as far as it is seen: somebody who switches it on meanwhile wins
+    /// Disable a flag; a concurrent enable wins
     Off(KeyArgs),
-    /// Read it
+    /// Read a flag
     Get(KeyArgs),
 }
 
-/// What can be done with a maximum.
+/// Read and update max registers.
 #[derive(Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -91,97 +91,113 @@ Examples:
   atoll max put ann 4200 --bucket highscores
   atoll max get ann --bucket highscores")]
 pub enum MaxCommand {
-    /// Offer a number: it stays if it is the greatest
+    /// Raise the value to this number if it is greater
     Put(NumberArgs),
-    /// Read it
+    /// Read a max register
     Get(KeyArgs),
 }
 
-/// A key.
+/// The arguments of a command that takes only a key.
 #[derive(Args)]
 pub struct KeyArgs {
-    /// The key
-    key: Name,
+    /// Key name
+    key: ByteName,
     #[command(flatten)]
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
-/// A key and how much.
+/// The arguments of `counter incr` and `counter decr`.
 #[derive(Args)]
-pub struct ByArgs {
-    /// The key
-    key: Name,
-    /// How much
+pub struct IncrementArgs {
+    /// Key of the counter
+    key: ByteName,
+    /// Amount
     #[arg(default_value_t = 1, value_parser = clap::value_parser!(i64).range(0..))]
     by: i64,
-    /// For a strong key: the context of a read before the first attempt, the same in each repetition
+    /// Causal context from a read before the first attempt; pass the same one on each retry (strong
+    /// keys only)
     #[arg(long, value_name = "CONTEXT", value_parser = parse_context, requires = "operation")]
     context: Option<ContextToken>,
     #[command(flatten)]
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
-/// A key and a number.
+/// The arguments of `max put`.
 #[derive(Args)]
 pub struct NumberArgs {
-    /// The key
-    key: Name,
-    /// The number, of 64 bits
+    /// Key of the max register
+    key: ByteName,
+    /// Signed 64-bit integer
     #[arg(allow_negative_numbers = true)]
     number: i64,
     #[command(flatten)]
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
-/// A key and elements of its set.
+/// The arguments of `set add` and `set rem`.
 #[derive(Args)]
 pub struct ElementsArgs {
-    /// The key
-    key: Name,
-    /// The elements
+    /// Key of the set
+    key: ByteName,
+    /// Elements to add or remove
     #[arg(required = true)]
-    elements: Vec<Name>,
+    elements: Vec<ByteName>,
     #[command(flatten)]
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
-/// A key and an element.
+/// The arguments of `set has`.
 #[derive(Args)]
 pub struct HasArgs {
-    /// The key
-    key: Name,
-    /// The element
-    element: Name,
+    /// Key of the set
+    key: ByteName,
+    /// Element to test
+    element: ByteName,
     #[command(flatten)]
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
 /// Runs `atoll counter`.
-pub async fn counter(command: CounterCommand, cluster: Option<&str>, format: Format) -> Result<()> {
-    let (sign, ByArgs { key, by, context, choices }) = match command {
+pub async fn counter(
+    command: CounterCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let (sign, IncrementArgs { key, by, context, request_flags }) = match command {
         CounterCommand::Incr(args) => (1, args),
         CounterCommand::Decr(args) => (-1, args),
         CounterCommand::Get(args) => return read(args, Kind::Counter, cluster, format).await,
     };
     let once = Operation::Increment(atoll_client::Increment::Once(sign * by));
-    let mut caller = SessionClient::connect(&choices, cluster).await?;
-    caller.options.returning = true;
-    let counted = caller.change(&key, &once, context.as_ref()).await;
-    caller.close().await;
-    put::show("atoll.change/v1", "counted", &key, &counted?, &caller.telling(format))
+    let mut session = SessionClient::connect(&request_flags, cluster).await?;
+    session.options.returning = true;
+    let counted = session.change(&key, &once, context.as_ref()).await;
+    session.close().await;
+    put::show("atoll.change/v1", "updated", &key, &counted?, &session.output_options(format))
 }
 
 /// Runs `atoll set`.
-pub async fn set(command: SetCommand, cluster: Option<&str>, format: Format) -> Result<()> {
-    let bytes = |elements: Vec<Name>| elements.iter().map(Name::bytes).collect();
+pub async fn set(
+    command: SetCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let bytes = |elements: Vec<ByteName>| elements.iter().map(ByteName::bytes).collect();
     match command {
-        SetCommand::Add(ElementsArgs { key, elements, choices }) => {
-            change(&key, Operation::Add(bytes(elements)), "added to", &choices, cluster, format)
-                .await
+        SetCommand::Add(ElementsArgs { key, elements, request_flags }) => {
+            change(
+                &key,
+                Operation::Add(bytes(elements)),
+                "added to",
+                &request_flags,
+                cluster,
+                format,
+            )
+            .await
         }
-        SetCommand::Rem(ElementsArgs { key, elements, choices }) => {
+        SetCommand::Rem(ElementsArgs { key, elements, request_flags }) => {
             let remove = Operation::Remove(bytes(elements));
-            change(&key, remove, "removed from", &choices, cluster, format).await
+            change(&key, remove, "removed from", &request_flags, cluster, format).await
         }
         SetCommand::Has(args) => has(args, cluster).await,
         SetCommand::Members(args) => read(args, Kind::Set, cluster, format).await,
@@ -189,66 +205,79 @@ pub async fn set(command: SetCommand, cluster: Option<&str>, format: Format) -> 
 }
 
 /// Runs `atoll flag`.
-pub async fn flag(command: FlagCommand, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn flag(
+    command: FlagCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     match command {
-        FlagCommand::On(KeyArgs { key, choices }) => {
-            change(&key, Operation::Enable, "switched on", &choices, cluster, format).await
+        FlagCommand::On(KeyArgs { key, request_flags }) => {
+            change(&key, Operation::Enable, "enabled", &request_flags, cluster, format).await
         }
-        FlagCommand::Off(KeyArgs { key, choices }) => {
-            change(&key, Operation::Disable, "switched off", &choices, cluster, format).await
+        FlagCommand::Off(KeyArgs { key, request_flags }) => {
+            change(&key, Operation::Disable, "disabled", &request_flags, cluster, format).await
         }
         FlagCommand::Get(args) => read(args, Kind::Flag, cluster, format).await,
     }
 }
 
 /// Runs `atoll max`.
-pub async fn max(command: MaxCommand, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn max(
+    command: MaxCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     match command {
-        MaxCommand::Put(NumberArgs { key, number, choices }) => {
-            change(&key, Operation::Raise(number), "offered to", &choices, cluster, format).await
+        MaxCommand::Put(NumberArgs { key, number, request_flags }) => {
+            change(&key, Operation::Raise(number), "updated", &request_flags, cluster, format).await
         }
         MaxCommand::Get(args) => read(args, Kind::Max, cluster, format).await,
     }
 }
 
 async fn change(
-    key: &Name,
+    key: &ByteName,
     operation: Operation,
-    deed: &str,
-    choices: &Choices,
+    action: &str,
+    request_flags: &RequestFlags,
     cluster: Option<&str>,
-    format: Format,
-) -> Result<()> {
-    let mut caller = SessionClient::connect(choices, cluster).await?;
-    caller.options.returning = true;
-    let changed: Result<WriteReply> = caller.change(key, &operation, None).await;
-    caller.close().await;
-    put::show("atoll.change/v1", deed, key, &changed?, &caller.telling(format))
+    format: OutputFormat,
+) -> CliResult<()> {
+    let mut session = SessionClient::connect(request_flags, cluster).await?;
+    session.options.returning = true;
+    let changed: CliResult<WriteReply> = session.change(key, &operation, None).await;
+    session.close().await;
+    put::show("atoll.change/v1", action, key, &changed?, &session.output_options(format))
 }
 
-async fn read(args: KeyArgs, kind: Kind, cluster: Option<&str>, format: Format) -> Result<()> {
-    let caller = SessionClient::connect(&args.choices, cluster).await?;
-    let read = caller.read(&args.key).await;
-    caller.close().await;
+async fn read(
+    args: KeyArgs,
+    kind: Kind,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let session = SessionClient::connect(&args.request_flags, cluster).await?;
+    let read = session.read(&args.key).await;
+    session.close().await;
     let read = read?;
-    reading::expect(kind, &read)?;
-    reading::show("atoll.get/v1", &args.key, &read, &caller.telling(format))
+    reading::require_kind(kind, &read)?;
+    reading::show("atoll.get/v1", &args.key, &read, &session.output_options(format))
 }
 
-/// Says yes or no, and ends with 0 or 3.
-async fn has(args: HasArgs, cluster: Option<&str>) -> Result<()> {
-    let caller = SessionClient::connect(&args.choices, cluster).await?;
-    let read = caller.read(&args.key).await;
-    caller.close().await;
+/// Prints `yes` and exits with 0, or prints `no` and exits with 3.
+async fn has(args: HasArgs, cluster: Option<&str>) -> CliResult<()> {
+    let session = SessionClient::connect(&args.request_flags, cluster).await?;
+    let read = session.read(&args.key).await;
+    session.close().await;
     let read = read?;
-    reading::expect(Kind::Set, &read)?;
-    let atoll_client::Reading::Set(elements) = &read.reading else {
+    reading::require_kind(Kind::Set, &read)?;
+    let atoll_client::ReadValue::Set(elements) = &read.reading else {
         unreachable!("a set was expected")
     };
     let has = elements.iter().any(|element| element == args.element.as_bytes());
     println!("{}", if has { "yes" } else { "no" });
     match has {
         true => Ok(()),
-        false => Err(Failed::silent(Exit::NotFound)),
+        false => Err(CliError::silent(Exit::NotFound)),
     }
 }

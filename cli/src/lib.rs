@@ -3,11 +3,11 @@
 //! The server and the test tools are separate executables, which [`program`] runs for `atoll node`,
 //! `atoll testnet`, `atoll bench` and `atoll tune`. The tools use this library for their output.
 //!
-//! Each command has a file of its own that reads like its help: what it takes, what it does, what it prints. What they
-//! share is in [`request`] (which cluster, with which choices), [`receipt`] (who answered), [`failure`] (what one has left
-//! behind, and what to do), `steps` (what a traced request did), [`output`] (table, JSON, plain), [`stdio`] (what becomes
-//! of it on its way) and [`exit`] (what the numbers mean). What `-o json` prints is made by the
-//! crate `atoll-output`, which the HTTP door uses, too.
+//! Each command has its own module. They share [`request`] (cluster selection and request options),
+//! [`receipt`] (replica responses), [`failure`] (error messages for failed requests), `steps`
+//! (trace output), [`output`] (table, JSON and plain formats), [`stdio`] (safe printing) and
+//! [`exit`] (exit codes). The JSON documents are defined in the crate `atoll-output`, which the
+//! HTTP gateway also uses.
 
 use std::process::ExitCode;
 
@@ -15,7 +15,7 @@ use clap::{CommandFactory as _, Subcommand};
 use futures_util::FutureExt as _;
 
 #[macro_use]
-pub mod stdio; // first: its macros take the place of those that panic
+pub mod stdio; // must come first: its macros replace the panicking ones from std
 
 mod bucket;
 pub mod change;
@@ -39,9 +39,9 @@ pub mod program;
 mod put;
 mod reading;
 pub mod receipt;
-mod remains;
 mod repair;
 pub mod request;
+mod residual;
 pub mod ring;
 mod serve;
 mod session_client;
@@ -52,11 +52,11 @@ mod steps;
 mod tx;
 mod watch;
 
-pub use atoll_output::{ending, name};
-use exit::{Failed, Result};
-use output::Format;
+pub use atoll_output::{expiry, name};
+use exit::{CliError, CliResult};
+use output::OutputFormat;
 
-/// An eventually consistent key-value store that says what each answer stands for.
+/// Command-line client for Atoll, a distributed key-value store with tunable consistency.
 #[derive(clap::Parser)]
 #[command(
     name = "atoll",
@@ -66,23 +66,23 @@ use output::Format;
     arg_required_else_help = true
 )]
 #[command(after_help = "\
-Start here:
-  atoll testnet up             five nodes on this machine, with real disks and certificates
-  atoll put greeting hello     stored when 2 of 3 owners have it fsynced
-  atoll get greeting -o json   the values, their context, and who answered
-  atoll testnet kill n2        then try again
+Getting started:
+  atoll testnet up             start a local five-node cluster
+  atoll put greeting hello     write a value (acknowledged once 2 of 3 replicas have fsynced it)
+  atoll get greeting -o json   read the value, its causal context and the replica responses
+  atoll testnet kill n2        kill a node, then repeat the commands above
 
-Exit codes: 0 ok, 1 other, 2 refused and nothing changed, 3 not found, 4 cannot connect, 5 degraded,
-6 quorum not met or ring frozen, 7 timeout, 8 refused because of what is stored, 9 regression,
-10 node stopped by a storage error, 11 a promise was broken, 12 node was removed from the ring,
-13 done, but the output could not be written, 14 a lock was lost,
-15 a revision or log offset was lost, 16 log entries were trimmed, 130 interrupted.")]
+Exit codes: 0 success, 1 other error, 2 invalid request (nothing changed), 3 not found,
+4 cannot connect, 5 degraded, 6 quorum not met or ring frozen, 7 timeout,
+8 conflict with stored data, 9 regression, 10 node stopped by a storage error,
+11 guarantee violated, 12 node removed from the ring, 13 succeeded but output not written,
+14 lock lost, 15 revision or log offset lost, 16 log entries trimmed, 130 interrupted.")]
 pub struct Cli<C: Subcommand> {
-    /// How to print
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
-    pub output: Format,
+    pub output: OutputFormat,
 
-    /// Which cluster: a testnet's name or a profile file [default: the testnet started last]
+    /// Testnet name or profile file of the cluster [default: the most recently started testnet]
     #[arg(long, global = true, env = "ATOLL_CLUSTER", value_name = "NAME|FILE")]
     pub cluster: Option<String>,
 
@@ -97,88 +97,87 @@ pub struct Cli<C: Subcommand> {
 
 /// The commands of the `atoll` executable.
 #[derive(Subcommand)]
-pub enum Command {
-    /// Store a value
-    Put(put::Args),
-    /// Read all current values of a key
-    Get(get::Args),
-    /// Delete what is stored under a key
-    Del(del::Args),
-    /// Read several keys at once, each with its own outcome
+pub enum AtollCommand {
+    /// Write a value
+    Put(put::PutArgs),
+    /// Read the current values of a key
+    Get(get::GetArgs),
+    /// Delete a key
+    Del(del::DelArgs),
+    /// Read several keys (not atomically)
     Mget(many::MgetArgs),
-    /// Store several values at once, each with its own outcome
+    /// Write several keys (not atomically)
     Mput(many::MputArgs),
-    /// List the keys of a bucket: a full scan, a page at a time
-    Keys(keys::Args),
-    /// What would happen to a request about a key, and why; nothing is sent to the data
-    Explain(explain::Args),
-    /// Show or resolve values that were written concurrently
+    /// List the keys of a bucket (full scan)
+    Keys(keys::KeysArgs),
+    /// Show the replicas, quorum and fault tolerance for a key
+    Explain(explain::ExplainArgs),
+    /// Show or resolve concurrently written values
     Siblings(siblings::SiblingsArgs),
-    /// Counters: each increment counts once
+    /// Read and update counters
     #[command(subcommand)]
     Counter(kinds::CounterCommand),
-    /// Sets: an add wins over a remove that had not seen it
+    /// Read and update add-wins sets
     #[command(subcommand)]
     Set(kinds::SetCommand),
-    /// Flags: on wins over an off that had not seen it
+    /// Read and update enable-wins flags
     #[command(subcommand)]
     Flag(kinds::FlagCommand),
-    /// Maxima: the greatest number stays
+    /// Read and update max registers
     #[command(subcommand)]
     Max(kinds::MaxCommand),
-    /// Maps: fields of every kind, changed together
+    /// Read and update maps
     #[command(subcommand)]
     Map(kinds::map::MapCommand),
-    /// Follow strong keys: each value as soon as its owners agree on it
-    Watch(watch::Args),
-    /// Run a command while nobody else holds a lock
-    Lock(lock::Args),
-    /// Change several strong keys: all, or none
-    Tx(tx::Args),
-    /// Logs: entries in one order for everybody
+    /// Watch strong keys for changes
+    Watch(watch::WatchKeysArgs),
+    /// Run a command while holding a distributed lock
+    Lock(lock::LockArgs),
+    /// Update several strong keys atomically
+    Tx(tx::TxArgs),
+    /// Append to and read totally ordered logs
     #[command(subcommand)]
     Log(log::LogCommand),
-    /// Buckets: places for data of one kind, with choices of their own
+    /// Create, list, alter and drop buckets
     #[command(subcommand)]
     Bucket(bucket::BucketCommand),
-    /// Show the nodes, the membership and the data movement; exits 5 if something is wrong
+    /// Show node health, membership and data movement
     #[command(after_help = "\
-`atoll testnet status` shows the processes of a testnet. The Raft leader, and whether the ring is frozen, are
-shown only to operators.
+Exits with 5 if a node is unreachable, starting, recovering or read-only, if a node cannot reach
+another node, or if the ring is frozen. Only operators see the Raft leader and whether the ring is
+frozen. To see the processes of a testnet, run `atoll testnet status`.
 
-Exits 5 if a node is unreachable, starting, recovering or read-only, if it cannot reach another node, or if
-the ring is frozen. A certificate that expires within 30 days is
-remarked on, the node's and the caller's own, and changes no exit code: nothing is wrong yet. Renew it with
-`atoll cluster renew`; a testnet gets new ones with `atoll testnet down` and `up`.")]
+A node or client certificate that expires within 30 days produces a warning but does not affect the
+exit code. Renew it with `atoll cluster renew`; for a testnet, run `atoll testnet down` and `up`.")]
     Status,
-    /// Who owns what, what moves, and plans for changing it
+    /// Show partition ownership and manage data movement
     #[command(subcommand)]
     Ring(ring::RingCommand),
-    /// Look at what one node holds
+    /// Inspect the data stored on individual nodes
     #[command(subcommand)]
     Debug(debug::DebugCommand),
-    /// How far the owners of each partition agree; compare them now
+    /// Show anti-entropy status or run a repair
     #[command(subcommand)]
     Repair(repair::RepairCommand),
-    /// Serve the cluster over HTTP, for every language
-    Serve(serve::Args),
-    /// Open the console: the cluster in a browser
-    Console(console::Args),
+    /// Run the HTTP and Redis gateways
+    Serve(serve::ServeArgs),
+    /// Open the web console in a browser
+    Console(console::ConsoleArgs),
     /// Run a node
     #[command(subcommand)]
     Node(atolld::NodeCommand),
-    /// A cluster on several machines: its credentials, its members, and changes of both
+    /// Manage cluster membership, certificates, access and backups
     #[command(subcommand)]
-    Cluster(cluster::ClusterCommand),
-    /// Clusters on this machine: start, stop, kill, watch
+    Cluster(cluster::ClusterSubcommand),
+    /// Manage local test clusters
     Testnet,
     /// Measure throughput and staleness
     Bench,
     /// Recommend R and W for a latency and staleness target
     Tune,
-    /// What a shell needs to complete commands and options
+    /// Generate shell completions
     Completions(shell::CompletionsArgs),
-    /// The manual, as man pages
+    /// Generate man pages
     Man(shell::ManArgs),
 }
 
@@ -191,65 +190,75 @@ pub fn main() -> ExitCode {
     }
 }
 
-async fn run(cli: Cli<Command>) -> Result<()> {
+async fn run(cli: Cli<AtollCommand>) -> CliResult<()> {
     match &cli.command {
-        Command::Node(_) | Command::Completions(_) | Command::Man(_) => cli.reject_cluster()?,
-        Command::Cluster(command) if !command.talks() => cli.reject_cluster()?,
+        AtollCommand::Node(_) | AtollCommand::Completions(_) | AtollCommand::Man(_) => {
+            cli.reject_cluster()?
+        }
+        AtollCommand::Cluster(command) if !command.connects() => cli.reject_cluster()?,
         _ => {}
     }
     let Cli { output, cluster, command, .. } = cli;
     let cluster = cluster.as_deref();
     match command {
-        Command::Put(args) => put::run(args, cluster, output).boxed_local().await,
-        Command::Get(args) => get::run(args, cluster, output).boxed_local().await,
-        Command::Del(args) => del::run(args, cluster, output).boxed_local().await,
-        Command::Mget(args) => many::mget(args, cluster, output).boxed_local().await,
-        Command::Mput(args) => many::mput(args, cluster, output).boxed_local().await,
-        Command::Keys(args) => keys::run(args, cluster, output).boxed_local().await,
-        Command::Watch(args) => watch::run(args, cluster, output).boxed_local().await,
-        Command::Lock(args) => lock::run(args, cluster, output).boxed_local().await,
-        Command::Tx(args) => tx::run(args, cluster, output).boxed_local().await,
-        Command::Log(command) => log::run(command, cluster, output).boxed_local().await,
-        Command::Explain(args) => explain::run(args, cluster, output).boxed_local().await,
-        Command::Siblings(args) => siblings::siblings(args, cluster, output).boxed_local().await,
-        Command::Counter(command) => kinds::counter(command, cluster, output).boxed_local().await,
-        Command::Set(command) => kinds::set(command, cluster, output).boxed_local().await,
-        Command::Flag(command) => kinds::flag(command, cluster, output).boxed_local().await,
-        Command::Max(command) => kinds::max(command, cluster, output).boxed_local().await,
-        Command::Map(command) => kinds::map::run(command, cluster, output).boxed_local().await,
-        Command::Bucket(command) => bucket::run(command, cluster, output).boxed_local().await,
-        Command::Status => status::run(cluster, output).boxed_local().await,
-        Command::Ring(command) => ring::run(command, cluster, output).boxed_local().await,
-        Command::Debug(command) => debug::run(command, cluster, output).boxed_local().await,
-        Command::Repair(command) => repair::run(command, cluster, output).boxed_local().await,
-        Command::Serve(args) => serve::run(args, cluster, output).boxed_local().await,
-        Command::Console(args) => console::run(args, cluster, output),
-        Command::Node(command) => Err(program::exec_server(&command)),
-        Command::Cluster(command) => cluster::run(command, cluster, output).boxed_local().await,
-        Command::Testnet | Command::Bench | Command::Tune => Err(program::exec_tools()),
-        // Only the tools know the commands of all executables.
-        Command::Completions(_) | Command::Man(_) if program::has_tools() => {
+        AtollCommand::Put(args) => put::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Get(args) => get::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Del(args) => del::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Mget(args) => many::mget(args, cluster, output).boxed_local().await,
+        AtollCommand::Mput(args) => many::mput(args, cluster, output).boxed_local().await,
+        AtollCommand::Keys(args) => keys::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Watch(args) => watch::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Lock(args) => lock::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Tx(args) => tx::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Log(command) => log::run(command, cluster, output).boxed_local().await,
+        AtollCommand::Explain(args) => explain::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Siblings(args) => {
+            siblings::siblings(args, cluster, output).boxed_local().await
+        }
+        AtollCommand::Counter(command) => {
+            kinds::counter(command, cluster, output).boxed_local().await
+        }
+        AtollCommand::Set(command) => kinds::set(command, cluster, output).boxed_local().await,
+        AtollCommand::Flag(command) => kinds::flag(command, cluster, output).boxed_local().await,
+        AtollCommand::Max(command) => kinds::max(command, cluster, output).boxed_local().await,
+        AtollCommand::Map(command) => kinds::map::run(command, cluster, output).boxed_local().await,
+        AtollCommand::Bucket(command) => bucket::run(command, cluster, output).boxed_local().await,
+        AtollCommand::Status => status::run(cluster, output).boxed_local().await,
+        AtollCommand::Ring(command) => ring::run(command, cluster, output).boxed_local().await,
+        AtollCommand::Debug(command) => debug::run(command, cluster, output).boxed_local().await,
+        AtollCommand::Repair(command) => repair::run(command, cluster, output).boxed_local().await,
+        AtollCommand::Serve(args) => serve::run(args, cluster, output).boxed_local().await,
+        AtollCommand::Console(args) => console::run(args, cluster, output),
+        AtollCommand::Node(command) => Err(program::exec_server(&command)),
+        AtollCommand::Cluster(command) => {
+            cluster::run(command, cluster, output).boxed_local().await
+        }
+        AtollCommand::Testnet | AtollCommand::Bench | AtollCommand::Tune => {
             Err(program::exec_tools())
         }
-        Command::Completions(args) => shell::completions(args, definition()),
-        Command::Man(args) => shell::man(args, definition()),
+        // Only the tools know the commands of all executables.
+        AtollCommand::Completions(_) | AtollCommand::Man(_) if program::has_tools() => {
+            Err(program::exec_tools())
+        }
+        AtollCommand::Completions(args) => shell::completions(args, definition()),
+        AtollCommand::Man(args) => shell::man(args, definition()),
     }
 }
 
 /// Returns the command tree of `atoll`, in which the tools have no subcommands or options.
 pub fn definition() -> clap::Command {
-    Cli::<Command>::command()
+    Cli::<AtollCommand>::command()
 }
 
 impl<C: Subcommand> Cli<C> {
     /// Fails if `--cluster` was given. Commands that do not connect to a cluster call this.
-    pub fn reject_cluster(&self) -> Result<()> {
+    pub fn reject_cluster(&self) -> CliResult<()> {
         if !self.cluster_is_explicit {
             return Ok(());
         }
-        let what =
+        let message =
             "--cluster cannot be used with this command, which does not connect to a cluster";
-        Err(Failed::refused(what)
-            .hint("testnets are named with --name, other clusters by their folder"))
+        Err(CliError::refused(message)
+            .hint("select a testnet with --name, or another cluster by its directory"))
     }
 }

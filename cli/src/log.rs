@@ -1,25 +1,25 @@
-//! `atoll log`: entries in one order for everybody.
+//! `atoll log`: totally ordered logs.
 
 use std::io::Read as _;
 
-use atoll_client::{Client, Entry, Log, Options, RequestError};
-use atoll_output::reading::in_json;
+use atoll_client::{Client, Log, LogEntry, Options, RequestError};
+use atoll_output::reading::bytes_fields;
 use atoll_wire::limits::VALUE_BYTES_MAX;
 use clap::{Args, Subcommand};
 
 use crate::{
-    exit::{Failed, Result},
-    output::{self, Format, object},
+    exit::{CliError, CliResult},
+    output::{self, OutputFormat, object},
     reading,
-    receipt::{self, Asked},
+    receipt::{self, RequestClass},
     request::connect,
     stdio,
 };
 
-/// What can be done with a log.
+/// Append to and read totally ordered logs.
 ///
-/// All who read a log see the same entries under the same numbers. A reader goes on after the last number that it has seen; numbers rise,
-/// and some may be left out.
+/// All readers see the same entries with the same numbers. Entry numbers increase but may have
+/// gaps. A reader resumes after the last number that it has processed.
 #[derive(Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -27,152 +27,157 @@ Examples:
   atoll log read orders --bucket logs --after 12 --count 100
   atoll log follow orders --bucket logs --after 12 -o plain |
       while IFS=$(printf '\\t') read -r number order; do ./ship \"$order\" && echo $number > seen; done
-  atoll log trim orders 1000 --bucket logs             deletes all before entry 1000")]
+  atoll log trim orders 1000 --bucket logs             delete all entries before entry 1000")]
 pub enum LogCommand {
-    /// Append an entry; prints its number
+    /// Append an entry and print its number
     Append {
         #[command(flatten)]
-        which: Which,
-        /// The entry, or - to read it from the standard input
+        selector: LogSelector,
+        /// Entry to append, or - to read it from stdin
         value: String,
     },
-    /// The entries that are there
+    /// Print the existing entries
     Read {
         #[command(flatten)]
-        which: Which,
+        selector: LogSelector,
         #[command(flatten)]
-        from: From,
+        range: LogRange,
     },
-    /// The entries that are there, and all that follow
+    /// Print the existing entries and wait for new ones
     Follow {
         #[command(flatten)]
-        which: Which,
+        selector: LogSelector,
         #[command(flatten)]
-        from: From,
+        range: LogRange,
     },
-    /// Delete the entries before a number
+    /// Delete the entries before an entry number
     Trim {
         #[command(flatten)]
-        which: Which,
-        /// The first entry that stays
+        selector: LogSelector,
+        /// Number of the first entry to keep
         before: u64,
     },
 }
 
-/// Which log.
+/// The arguments that identify a log.
 #[derive(Args)]
-pub struct Which {
-    /// Its name
+pub struct LogSelector {
+    /// Log name
     name: String,
 
-    /// The bucket, a strong one
+    /// Strong bucket that stores the log
     #[arg(long, value_name = "NAME")]
     bucket: String,
 }
 
-/// From where on.
+/// The range of entries to read.
 #[derive(Args)]
-pub struct From {
-    /// The last entry that was seen. Exits 15 if the log has no such entry, and 16 if later entries
-    /// were trimmed [default: start at the oldest entry]
+pub struct LogRange {
+    /// Start after this entry. Exits with 15 if the log has no such entry, and with 16 if later
+    /// entries were trimmed [default: start at the oldest entry]
     #[arg(long, value_name = "NUMBER")]
     after: Option<u64>,
 
-    /// End after so many entries
+    /// Stop after N entries
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
 }
 
 /// Runs the command.
-pub async fn run(command: LogCommand, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(
+    command: LogCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     let client = connect(cluster).await?;
-    let (LogCommand::Append { which, .. }
-    | LogCommand::Read { which, .. }
-    | LogCommand::Follow { which, .. }
-    | LogCommand::Trim { which, .. }) = &command;
-    let log = open(&client, which).await?;
-    let done = match &command {
+    let (LogCommand::Append { selector, .. }
+    | LogCommand::Read { selector, .. }
+    | LogCommand::Follow { selector, .. }
+    | LogCommand::Trim { selector, .. }) = &command;
+    let log = open(&client, selector).await?;
+    let result = match &command {
         LogCommand::Append { value, .. } => append(&log, value, format).await,
-        LogCommand::Read { from, .. } => read(&log, from, format).await,
-        LogCommand::Follow { from, .. } => follow(&log, from, format).await,
-        LogCommand::Trim { before, .. } => {
-            log.trim(*before).await.map_err(|error| receipt::failure(Asked::Agree, &error))
-        }
+        LogCommand::Read { range, .. } => read(&log, range, format).await,
+        LogCommand::Follow { range, .. } => follow(&log, range, format).await,
+        LogCommand::Trim { before, .. } => log
+            .trim(*before)
+            .await
+            .map_err(|error| receipt::failure(RequestClass::StrongWrite, &error)),
     };
     client.close().await;
-    done
+    result
 }
 
-async fn open<'a>(client: &'a Client, which: &Which) -> Result<Log<'a>> {
-    let options = Options { bucket: Some(which.bucket.clone()), ..Options::default() };
-    match client.is_strong(&options).await.map_err(unread)? {
-        true => Ok(client.log(&which.name, &options)),
-        false => {
-            Err(Failed::refused("a log needs a strong bucket: elsewhere there is no one order")
-                .hint("atoll bucket create NAME --kind strong"))
-        }
+async fn open<'a>(client: &'a Client, selector: &LogSelector) -> CliResult<Log<'a>> {
+    let options = Options { bucket: Some(selector.bucket.clone()), ..Options::default() };
+    match client.is_strong(&options).await.map_err(strong_read_error)? {
+        true => Ok(client.log(&selector.name, &options)),
+        false => Err(CliError::refused("logs require a strong bucket")
+            .hint("atoll bucket create NAME --kind strong")),
     }
 }
 
-async fn append(log: &Log<'_>, value: &str, format: Format) -> Result<()> {
+async fn append(log: &Log<'_>, value: &str, format: OutputFormat) -> CliResult<()> {
     let mut bytes = Vec::new();
     match value {
         "-" => {
-            let most = VALUE_BYTES_MAX as u64 + 1; // one more, to be refused with its reason
-            let read = std::io::stdin().take(most).read_to_end(&mut bytes);
-            read.map_err(|error| Failed::refused(format!("standard input: {error}")))?;
+            // one extra byte, so that an oversized entry is rejected instead of truncated
+            let limit = VALUE_BYTES_MAX as u64 + 1;
+            let read = std::io::stdin().take(limit).read_to_end(&mut bytes);
+            read.map_err(|error| CliError::refused(format!("cannot read stdin: {error}")))?;
         }
         value => bytes.extend_from_slice(value.as_bytes()),
     }
     let appended = log.append(bytes).await;
-    let number = appended.map_err(|error| receipt::failure(Asked::Agree, &error))?;
+    let number = appended.map_err(|error| receipt::failure(RequestClass::StrongWrite, &error))?;
     let document = object! { schema: "atoll.log-append/v1", number };
-    output::answer(format, &document, number, format!("appended as entry {number}"));
-    stdio::answered(format!("appended as entry {number}"))
+    output::print_result(format, &document, number, format!("appended as entry {number}"));
+    stdio::check_output(format!("appended as entry {number}"))
 }
 
-async fn read(log: &Log<'_>, from: &From, format: Format) -> Result<()> {
-    let mut after = position(log, from.after).await.map_err(unread)?;
-    let mut left = from.count.unwrap_or(u64::MAX);
-    let last = log.read(after, 0).await.map_err(unread)?.last;
-    while left > 0 && after < last && stdio::is_open() {
-        let page = log.read(after, at_once(left)).await.map_err(unread)?;
+async fn read(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResult<()> {
+    let mut after = position(log, range.after).await.map_err(strong_read_error)?;
+    let mut remaining = range.count.unwrap_or(u64::MAX);
+    let last = log.read(after, 0).await.map_err(strong_read_error)?.last;
+    while remaining > 0 && after < last && stdio::is_open() {
+        let page = log.read(after, page_size(remaining)).await.map_err(strong_read_error)?;
         if page.entries.is_empty() && page.after < last {
-            log.settle(&page).await.map_err(unread)?; // a writer has got a number, and may never come back
+            // a writer has reserved a number and may have crashed
+            log.wait_or_skip(&page).await.map_err(strong_read_error)?;
         }
         page.entries.iter().for_each(|entry| show(entry, format));
-        (after, left) = (page.after, left - page.entries.len() as u64);
+        (after, remaining) = (page.after, remaining - page.entries.len() as u64);
     }
     Ok(())
 }
 
-async fn follow(log: &Log<'_>, from: &From, format: Format) -> Result<()> {
-    let (mut after, mut left) = (from.after, from.count.unwrap_or(u64::MAX));
+async fn follow(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResult<()> {
+    let (mut after, mut remaining) = (range.after, range.count.unwrap_or(u64::MAX));
     let mut is_live = true;
-    while left > 0 && stdio::is_open() {
+    while remaining > 0 && stdio::is_open() {
         let page = tokio::select! { biased;
-            page = async { log.wait(position(log, after).await?, at_once(left)).await } => page,
+            page = async { log.wait(position(log, after).await?, page_size(remaining)).await } => page,
             () = stdio::closed() => break,
         };
         match page {
             Ok(page) => {
                 if !std::mem::replace(&mut is_live, true) {
-                    output::warn("the log is followed again");
+                    output::warn("resumed following the log");
                 }
                 page.entries.iter().for_each(|entry| show(entry, format));
-                (after, left) = (Some(page.after), left - page.entries.len() as u64);
+                (after, remaining) = (Some(page.after), remaining - page.entries.len() as u64);
             }
             Err(error) => {
                 let is_denied = error.is_access_denied();
-                let failed = unread(error);
+                let failed = strong_read_error(error);
                 if failed.exit.is_permanent() || is_denied {
                     return Err(failed);
                 }
                 if std::mem::replace(&mut is_live, false) {
-                    let what = &failed.what;
-                    output::warn(format_args!("the log is not followed at the moment: {what}"));
+                    let message = &failed.message;
+                    output::warn(format_args!("cannot follow the log, retrying: {message}"));
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -180,34 +185,36 @@ async fn follow(log: &Log<'_>, from: &From, format: Format) -> Result<()> {
 }
 
 /// Returns the given position, or else the one before the oldest entry.
-async fn position(log: &Log<'_>, after: Option<u64>) -> Result<u64, RequestError> {
+async fn position(log: &Log<'_>, after: Option<u64>) -> CliResult<u64, RequestError> {
     match after {
         Some(after) => Ok(after),
         None => log.start().await,
     }
 }
 
-/// Entries read at once.
-fn at_once(left: u64) -> usize {
-    usize::try_from(left.min(100)).expect("a page is small")
+/// Returns the number of entries to read in one request.
+fn page_size(remaining: u64) -> usize {
+    usize::try_from(remaining.min(100)).expect("a page is small")
 }
 
-fn show(entry: &Entry, format: Format) {
-    let Entry { number, value } = entry;
-    let line = reading::line_of(value);
+fn show(entry: &LogEntry, format: OutputFormat) {
+    let LogEntry { number, value } = entry;
+    let line = reading::encode_line(value);
     match format {
-        Format::Json => {
-            let value = in_json(value);
+        OutputFormat::Json => {
+            let value = bytes_fields(value);
             output::json_line(&object! { schema: "atoll.log-entry/v1", number, ..value });
         }
-        Format::Plain => println!("{number}\t{line}"),
-        Format::Table => println!("{number}  {}", reading::shown(value).trim_end_matches('\n')),
+        OutputFormat::Plain => println!("{number}\t{line}"),
+        OutputFormat::Table => {
+            println!("{number}  {}", reading::display_value(value).trim_end_matches('\n'))
+        }
     }
 }
 
-fn unread(error: RequestError) -> Failed {
-    receipt::failure(Asked::ReadAgreed, &error)
+fn strong_read_error(error: RequestError) -> CliError {
+    receipt::failure(RequestClass::StrongRead, &error)
 }
 
-/// The pause after an error, which may last.
-const PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
+/// The delay before retrying after an error.
+const RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(1);

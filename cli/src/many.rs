@@ -1,115 +1,119 @@
-//! `atoll mget` and `atoll mput`: several keys at once, sent grouped by owner. Each key has an outcome of its own.
+//! `atoll mget` and `atoll mput`: batch requests, grouped by owner. Each key has its own outcome.
 
 use std::{collections::HashSet, ffi::OsString, io::BufRead as _};
 
 use atoll_client::{KeyChange, Operation, ReadReply, Receipt, RequestError, WriteReply};
-use atoll_output::{choices::context_text, reading::document as found};
+use atoll_output::{options::context_text, reading::document as value_fields};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use serde::Serialize;
 
 use crate::{
-    exit::{Exit, Failed, Result},
-    name::Name,
-    output::{self, Format, cells, object},
+    exit::{CliError, CliResult, Exit},
+    name::ByteName,
+    output::{self, OutputFormat, cells, object},
     reading,
-    receipt::{self, Asked, Telling},
-    request::{Choices, connect},
+    receipt::{self, OutputOptions, RequestClass},
+    request::{RequestFlags, connect},
     stdio,
 };
 
-/// Read several keys at once.
+/// Read several keys.
 ///
-/// Nothing ties them together: without --snapshot they are not read at one moment. Exits 0 if each could be read, whether it has a value or not.
+/// The keys are read independently unless --snapshot is given. Exits with 0 if every read succeeds,
+/// even if some keys have no value.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
   atoll mget cart:7 cart:8 cart:9
-  atoll mget - < keys.txt                     one key a line
+  atoll mget - < keys.txt                              one key per line
   atoll mget cart:7 cart:8 -o json
-  atoll mget ann ben --bucket accounts --snapshot      as they were at one moment
+  atoll mget ann ben --bucket accounts --snapshot      read a consistent snapshot
   atoll mget - -o plain < keys.txt | atoll mput - --bucket copies
 
-With -o plain each line is a key, a tab and a value, as `mput -` takes it: a value that does not fit into a line, or
-begins with `base64:`, is `base64:` and its bytes. Siblings have a line each, and a key without a value has none.")]
+With -o plain, each line is KEY<TAB>VALUE, the input format of `mput -`. A value that is binary,
+contains control characters or starts with `base64:` is printed as `base64:` followed by its
+encoding. Each sibling has its own line, and keys without a value are omitted.")]
 pub struct MgetArgs {
-    /// The keys; - reads them from the standard input, one a line
+    /// Keys to read, or - to read one key per line from stdin
     #[arg(required = true)]
-    keys: Vec<Name>,
+    keys: Vec<ByteName>,
 
-    /// Read them as they were at one moment; of strong buckets
+    /// Read a consistent snapshot of all keys (strong buckets only)
     #[arg(long)]
     snapshot: bool,
 
     #[command(flatten)]
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
-/// Store several values at once.
+/// Write several keys.
 ///
-/// Reads the keys first and replaces exactly what it saw, with --blind nothing. Nothing ties them together: some may be stored
-/// and others not; each says what became of it. A key that stands twice is refused, and nothing is stored.
+/// Each key is read first and the observed versions are replaced, unless --blind is given. The
+/// writes are not atomic: some may succeed while others fail, and the outcome is reported per key.
+/// If a key appears twice, nothing is written.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
   atoll mput cart:7=apples cart:8=pears
-  atoll mput - < pairs.tsv                    a key, a tab and a value a line; base64:aGk= is hi
+  atoll mput - < pairs.tsv                    KEY<TAB>VALUE per line; base64:aGk= decodes to hi
   atoll mput a=1 b=2 --blind
-  atoll mput '%%a%3Db=1'                      the key a=b: behind %% each %XX is the byte XX")]
+  atoll mput '%%a%3Db=1'                      the key a=b (after %%, %XX is the byte XX)")]
 pub struct MputArgs {
-    /// KEY=VALUE; - reads lines of key, tab and value from the standard input
+    /// Pairs to write, or - to read KEY<TAB>VALUE lines from stdin
     #[arg(required = true, value_name = "KEY=VALUE")]
     pairs: Vec<OsString>,
 
-    /// Replace nothing: do not read first, make siblings
+    /// Write without reading first; existing values become siblings
     #[arg(long)]
     blind: bool,
 
     #[command(flatten)]
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
 /// Runs `atoll mget`.
-pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: Format) -> Result<()> {
-    let options = args.choices.options()?;
-    args.choices.without_session()?;
+pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let options = args.request_flags.options()?;
+    args.request_flags.reject_session()?;
     let keys = keys(args.keys)?;
     if keys.is_empty() {
-        return Ok(()); // a listing of nothing, for example
+        return Ok(()); // e.g. the input is an empty key listing
     }
     let client = connect(cluster).await?;
-    let names: Vec<Bytes> = keys.iter().map(Name::bytes).collect();
+    let names: Vec<Bytes> = keys.iter().map(ByteName::bytes).collect();
     let outcomes = match args.snapshot {
         false => client.read_many(&names, &options).await,
         true => {
             let snapshot = client.snapshot(&names, &options).await;
-            let snapshot = snapshot.map_err(|error| receipt::failure(Asked::ReadAgreed, &error))?;
+            let snapshot =
+                snapshot.map_err(|error| receipt::failure(RequestClass::StrongRead, &error))?;
             snapshot.into_iter().map(Ok).collect()
         }
     };
-    let telling = args.choices.telling(format, &client);
+    let output_options = args.request_flags.output_options(format, &client);
     client.close().await;
     let keyed = || keys.iter().zip(&outcomes);
     let documents = keyed().map(|(key, outcome)| read_document(key, outcome));
     let document = object! { schema: "atoll.mget/v1", keys: documents.collect::<Vec<_>>() };
     let rows = keyed().flat_map(|(key, outcome)| read_rows(key, outcome, format));
     output::table(format, &document, &["KEY", "VALUE"], rows, "");
-    let is_missing = |outcome: &Result<ReadReply, _>| {
-        outcome.as_ref().is_ok_and(|read| read.reading.is_nothing())
+    let is_missing = |outcome: &CliResult<ReadReply, _>| {
+        outcome.as_ref().is_ok_and(|read| read.reading.is_absent())
     };
     let missing = outcomes.iter().filter(|outcome| is_missing(outcome)).count();
-    if missing > 0 && format == Format::Plain {
+    if missing > 0 && format == OutputFormat::Plain {
         eprintln!("\x1b[2m{missing} of {} keys have no value\x1b[0m", keys.len());
     }
     let receipts = outcomes.iter().map(|outcome| outcome.as_ref().ok().map(|read| &read.receipt));
-    tell(Asked::Read, keys.iter().zip(receipts), &telling);
-    worst(Asked::Read, outcomes.iter().map(|outcome| outcome.as_ref().err()))
+    print_receipts(RequestClass::Read, keys.iter().zip(receipts), &output_options);
+    first_failure(RequestClass::Read, outcomes.iter().map(|outcome| outcome.as_ref().err()))
 }
 
 /// Runs `atoll mput`.
-pub async fn mput(args: MputArgs, cluster: Option<&str>, format: Format) -> Result<()> {
-    let options = args.choices.options()?;
-    args.choices.without_session()?;
+pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let options = args.request_flags.options()?;
+    args.request_flags.reject_session()?;
     let pairs = pairs(args.pairs)?;
     if pairs.is_empty() {
         return Ok(());
@@ -123,13 +127,15 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: Format) -> Resu
                 Ok(read) => contexts.push(read.context),
                 Err(error) => {
                     client.close().await;
-                    let failed = receipt::failure(Asked::Read, &error);
-                    let what =
-                        format!("nothing was stored: the read before failed: {}", failed.what);
+                    let failed = receipt::failure(RequestClass::Read, &error);
+                    let message = format!(
+                        "nothing was written because the preceding read failed: {}",
+                        failed.message
+                    );
                     let may_be_blind = failed.exit != Exit::Refused;
-                    let failed = Failed { what, ..failed };
+                    let failed = CliError { message, ..failed };
                     return Err(match may_be_blind {
-                        true => failed.hint("--blind stores without reading"),
+                        true => failed.hint("use --blind to write without reading"),
                         false => failed,
                     });
                 }
@@ -137,92 +143,100 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: Format) -> Resu
         }
     }
     contexts.resize(names.len(), None);
-    let change = |((key, (_, value)), context): ((&Bytes, &(Name, Bytes)), _)| KeyChange {
+    let change = |((key, (_, value)), context): ((&Bytes, &(ByteName, Bytes)), _)| KeyChange {
         key: key.clone(),
         operation: Operation::Put { value: value.clone(), expires_ms: None },
         context,
     };
     let changes: Vec<KeyChange> = names.iter().zip(&pairs).zip(contexts).map(change).collect();
     let outcomes = client.change_many(&changes, &options).await;
-    let telling = args.choices.telling(format, &client);
+    let output_options = args.request_flags.output_options(format, &client);
     client.close().await;
     let keyed = || pairs.iter().map(|(key, _)| key).zip(&outcomes);
     let documents = keyed().map(|(key, outcome)| write_document(key, outcome));
     let document = object! { schema: "atoll.mput/v1", keys: documents.collect::<Vec<_>>() };
     let rows = keyed().map(|(key, outcome)| write_row(key, outcome));
     output::table(format, &document, &["KEY", "STORED AS"], rows, "");
-    let receipts = outcomes.iter().map(|outcome| outcome.as_ref().ok().map(|done| &done.receipt));
-    tell(Asked::Write, pairs.iter().map(|(key, _)| key).zip(receipts), &telling);
-    worst(Asked::Write, outcomes.iter().map(|outcome| outcome.as_ref().err()))?;
-    stdio::answered("all stored")
+    let receipts =
+        outcomes.iter().map(|outcome| outcome.as_ref().ok().map(|written| &written.receipt));
+    print_receipts(
+        RequestClass::Write,
+        pairs.iter().map(|(key, _)| key).zip(receipts),
+        &output_options,
+    );
+    first_failure(RequestClass::Write, outcomes.iter().map(|outcome| outcome.as_ref().err()))?;
+    stdio::check_output("all keys were written")
 }
 
-/// The receipt of each key, if more is to be said of it than whether it worked.
-fn tell<'a>(
-    asked: Asked,
-    receipts: impl Iterator<Item = (&'a Name, Option<&'a Receipt>)>,
-    telling: &Telling,
+/// Prints the receipt of each key if verbose output or a trace was requested.
+fn print_receipts<'a>(
+    request_class: RequestClass,
+    receipts: impl Iterator<Item = (&'a ByteName, Option<&'a Receipt>)>,
+    output_options: &OutputOptions,
 ) {
     for (key, receipt) in receipts {
         let Some(receipt) = receipt else { continue };
-        if telling.format != Format::Json && (telling.verbose || receipt.trace.is_some()) {
+        if output_options.format != OutputFormat::Json
+            && (output_options.verbose || receipt.trace.is_some())
+        {
             eprintln!("\x1b[2m{key}:\x1b[0m");
-            receipt::print(asked, receipt, telling);
+            receipt::print(request_class, receipt, output_options);
         }
     }
 }
 
-fn read_document(key: &Name, outcome: &Result<ReadReply, RequestError>) -> impl Serialize {
+fn read_document(key: &ByteName, outcome: &CliResult<ReadReply, RequestError>) -> impl Serialize {
     let read = outcome.as_ref().ok();
-    let found = read.map(|read| found(&read.reading)).unwrap_or_default();
+    let found = read.map(|read| value_fields(&read.reading)).unwrap_or_default();
     object! {
         key,
         ..found,
         ?context: read.and_then(|read| read.context.as_ref()).map(context_text),
-        ?receipt: read.map(|read| receipt::of_read(&read.receipt)),
+        ?receipt: read.map(|read| receipt::for_read(&read.receipt)),
         ?error: outcome.as_ref().err().map(ToString::to_string),
     }
 }
 
-fn write_document(key: &Name, outcome: &Result<WriteReply, RequestError>) -> impl Serialize {
+fn write_document(key: &ByteName, outcome: &CliResult<WriteReply, RequestError>) -> impl Serialize {
     let written = outcome.as_ref().ok();
     object! {
         key,
         ?dot: written
-            .filter(|written| written.receipt.agreed.is_none())
+            .filter(|written| written.receipt.consensus.is_none())
             .map(|written| written.dot.to_string()),
         ?context: written.map(|written| context_text(&written.context)),
-        ?receipt: written.map(|written| receipt::of_write(&written.receipt)),
+        ?receipt: written.map(|written| receipt::for_write(&written.receipt)),
         ?error: outcome.as_ref().err().map(ToString::to_string),
     }
 }
 
-/// The lines of a key: one for people; for programs one for each value, and none for an error, which they could take for one.
+/// Returns the rows for a key. A table has one row per key. Plain output has one row per value and
+/// none for an error, which a script could mistake for a value.
 fn read_rows(
-    key: &Name,
-    outcome: &Result<ReadReply, RequestError>,
-    format: Format,
+    key: &ByteName,
+    outcome: &CliResult<ReadReply, RequestError>,
+    format: OutputFormat,
 ) -> Vec<Vec<String>> {
     let values = match outcome {
-        Ok(read) if format == Format::Plain => reading::values_in_lines(&read.reading),
-        Ok(read) if read.reading.is_nothing() => vec!["(no value)".into()],
-        Ok(read) => vec![reading::in_a_line(&read.reading)],
+        Ok(read) if format == OutputFormat::Plain => reading::value_lines(&read.reading),
+        Ok(read) if read.reading.is_absent() => vec!["(no value)".into()],
+        Ok(read) => vec![reading::single_line(&read.reading)],
         Err(error) => {
-            let said = format!("error: {error}");
-            if format == Format::Plain {
-                eprintln!("{key}: {said}");
+            let summary = format!("error: {error}");
+            if format == OutputFormat::Plain {
+                eprintln!("{key}: {summary}");
                 return Vec::new();
             }
-            vec![said]
+            vec![summary]
         }
     };
     values.into_iter().map(|value| cells![key, value]).collect()
 }
 
-fn write_row(key: &Name, outcome: &Result<WriteReply, RequestError>) -> Vec<String> {
+fn write_row(key: &ByteName, outcome: &CliResult<WriteReply, RequestError>) -> Vec<String> {
     let stored = match outcome {
-        Ok(written) => match &written.receipt.agreed {
-            Some(agreed) => format!("revision {}", agreed.revision),
+        Ok(written) => match &written.receipt.consensus {
+            Some(agreement) => format!("revision {}", agreement.revision),
             None => written.dot.to_string(),
         },
         Err(error) => format!("error: {error} ({})", error.effect()),
@@ -230,68 +244,75 @@ fn write_row(key: &Name, outcome: &Result<WriteReply, RequestError>) -> Vec<Stri
     cells![key, stored]
 }
 
-/// Ends with the number of the first failure; all of them have been printed.
-fn worst<'a>(asked: Asked, errors: impl Iterator<Item = Option<&'a RequestError>>) -> Result<()> {
+/// Returns an error with the exit code of the first failure. The individual errors have already
+/// been printed.
+fn first_failure<'a>(
+    request_class: RequestClass,
+    errors: impl Iterator<Item = Option<&'a RequestError>>,
+) -> CliResult<()> {
     let errors: Vec<Option<&RequestError>> = errors.collect();
     let failed: Vec<&RequestError> = errors.iter().copied().flatten().collect();
     let Some(first) = failed.first() else { return Ok(()) };
-    let exit = receipt::failure(asked, first).exit;
-    let what = format!("{} of {} keys failed; each says why", failed.len(), errors.len());
-    Err(Failed::new(exit, what).hint("repeat the command with those"))
+    let exit = receipt::failure(request_class, first).exit;
+    let message = format!("{} of {} keys failed; see the errors above", failed.len(), errors.len());
+    Err(CliError::new(exit, message).hint("retry the failed keys"))
 }
 
-/// The keys of the command line, or one from each line of the standard input.
-fn keys(keys: Vec<Name>) -> Result<Vec<Name>> {
+/// Returns the keys from the command line, or one per line from stdin.
+fn keys(keys: Vec<ByteName>) -> CliResult<Vec<ByteName>> {
     match keys.as_slice() {
-        [one] if one.as_bytes() == b"-" => lines()?.iter().map(|line| name(line)).collect(),
+        [only] if only.as_bytes() == b"-" => lines()?.iter().map(|line| name(line)).collect(),
         _ => Ok(keys),
     }
 }
 
-fn name(typed: &[u8]) -> Result<Name> {
-    Name::parse(typed).map_err(Failed::refused)
+fn name(input: &[u8]) -> CliResult<ByteName> {
+    ByteName::parse(input).map_err(CliError::refused)
 }
 
-/// The lines of the standard input, whatever bytes are in them.
-fn lines() -> Result<Vec<Vec<u8>>> {
+/// Reads the lines of stdin as raw bytes.
+fn lines() -> CliResult<Vec<Vec<u8>>> {
     let lines = std::io::stdin().lock().split(b'\n').take(KEYS_MAX + 1);
     let mut lines: Vec<Vec<u8>> = lines
-        .collect::<Result<_, _>>()
-        .map_err(|error| Failed::refused(format!("standard input: {error}")))?;
+        .collect::<CliResult<_, _>>()
+        .map_err(|error| CliError::refused(format!("cannot read stdin: {error}")))?;
     for line in &mut lines {
         line.pop_if(|last| *last == b'\r');
     }
     match lines.len() > KEYS_MAX {
-        true => Err(Failed::refused(format!("at most {KEYS_MAX} keys at once"))),
+        true => Err(CliError::refused(format!("too many keys; the limit is {KEYS_MAX}"))),
         false => Ok(lines),
     }
 }
 
-/// Keys with their values, from the command line or the standard input. No key stands twice: both values would be sent at the
-/// same time, and neither would take the other's place.
-fn pairs(words: Vec<OsString>) -> Result<Vec<(Name, Bytes)>> {
-    let are_lines = matches!(words.as_slice(), [one] if one == "-");
-    let (lines, separator, between) = match are_lines {
+/// Parses the key-value pairs from the command line or stdin. Rejects duplicate keys, whose values
+/// would be written concurrently and become siblings.
+fn pairs(args: Vec<OsString>) -> CliResult<Vec<(ByteName, Bytes)>> {
+    let from_stdin = matches!(args.as_slice(), [only] if only == "-");
+    let (lines, separator, separator_name) = match from_stdin {
         true => (lines()?, b'\t', "a tab"),
-        false => (words.into_iter().map(OsString::into_encoded_bytes).collect(), b'=', "="),
+        false => (args.into_iter().map(OsString::into_encoded_bytes).collect(), b'=', "="),
     };
     let (mut pairs, mut seen) = (Vec::with_capacity(lines.len()), HashSet::new());
     for line in lines {
         let Some(at) = line.iter().position(|byte| *byte == separator) else {
             let line = String::from_utf8_lossy(&line);
-            let what = format!("`{line}` is no key and value with {between} between them");
-            return Err(Failed::refused(what));
+            let message = format!(
+                "invalid pair `{line}`: expected a key and a value separated by {separator_name}"
+            );
+            return Err(CliError::refused(message));
         };
         let key = name(&line[..at])?;
         if !seen.insert(key.clone()) {
-            let what =
-                format!("`{key}` stands twice, and a key gets one value; nothing was stored");
-            return Err(Failed::refused(what));
+            let message = format!("duplicate key `{key}`; nothing was written");
+            return Err(CliError::refused(message));
         }
-        let value = match are_lines {
-            true => reading::value_of(&line[at + 1..]).map_err(|error| {
-                let what = format!("the value of `{key}` begins with base64: and is none: {error}");
-                Failed::refused(what + "; nothing was stored")
+        let value = match from_stdin {
+            true => reading::decode_line(&line[at + 1..]).map_err(|error| {
+                let message = format!(
+                    "the value of `{key}` starts with base64: but is not valid base64: {error}"
+                );
+                CliError::refused(message + "; nothing was written")
             })?,
             false => line[at + 1..].to_vec(),
         };
@@ -300,38 +321,36 @@ fn pairs(words: Vec<OsString>) -> Result<Vec<(Name, Bytes)>> {
     Ok(pairs)
 }
 
-/// Keys in one command: all are in memory until it ends.
+/// The maximum number of keys in one command, all of which are held in memory.
 const KEYS_MAX: usize = 100_000;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(words: &[&str]) -> Result<Vec<(Name, Bytes)>> {
-        pairs(words.iter().map(OsString::from).collect())
+    fn read(args: &[&str]) -> CliResult<Vec<(ByteName, Bytes)>> {
+        pairs(args.iter().map(OsString::from).collect())
     }
 
-    /// Two values for one key would be siblings that nobody wanted, whichever way the key is typed.
     #[test]
-    fn a_key_stands_once() {
+    fn duplicate_key_is_rejected_in_plain_or_escaped_form() {
         assert_eq!(read(&["a=1", "b=1", "A=1"]).map(|pairs| pairs.len()).ok(), Some(3));
-        for twice in [["a=1", "a=2"], ["a=1", "a=1"], ["a=1", "%%%61=2"]] {
-            let failed = read(&twice).expect_err("twice");
+        for duplicates in [["a=1", "a=2"], ["a=1", "a=1"], ["a=1", "%%%61=2"]] {
+            let failed = read(&duplicates).expect_err("twice");
             assert_eq!(failed.exit, Exit::Refused);
-            assert!(failed.what.contains("`a` stands twice"), "{failed:?}");
+            assert!(failed.message.contains("duplicate key `a`"), "{failed:?}");
         }
     }
 
-    /// The first = ends the key; one that belongs to the key is escaped.
     #[test]
-    fn a_pair_is_a_key_and_a_value() {
-        let check = |word: &str, key: &[u8], value: &'static str| {
-            let pairs = read(&[word]).expect(word);
-            assert_eq!((pairs[0].0.as_bytes(), &pairs[0].1), (key, &Bytes::from(value)), "{word}");
+    fn pair_is_split_at_the_first_unescaped_equals_sign() {
+        let check = |arg: &str, key: &[u8], value: &'static str| {
+            let pairs = read(&[arg]).expect(arg);
+            assert_eq!((pairs[0].0.as_bytes(), &pairs[0].1), (key, &Bytes::from(value)), "{arg}");
         };
         check("a=b=c", b"a", "b=c");
         check("%%a%3Db=c", b"a=b", "c");
         check("%%tmp%0Aa=%%0A", b"tmp\na", "%%0A");
-        assert!(read(&["a"]).expect_err("no value").what.contains("= between them"));
+        assert!(read(&["a"]).expect_err("no value").message.contains("separated by ="));
     }
 }

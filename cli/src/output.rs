@@ -1,7 +1,7 @@
-//! The three ways to print: a table for people, JSON and plain lines for programs.
+//! The output formats: tables for people, and JSON and plain lines for scripts.
 //!
-//! A command says its answer once, in all three forms: as a document ([`object!`]) with its [`answer`] in a few words, or with a
-//! [`table`] of rows ([`cells!`]).
+//! A command provides its result for all three formats in one call: a document ([`object!`])
+//! together with either a short message ([`print_result`]) or a [`table`] of rows ([`cells!`]).
 
 use std::fmt::Display;
 
@@ -9,14 +9,14 @@ use clap::ValueEnum;
 use comfy_table::{Cell, Color, ContentArrangement, Table, presets};
 use serde::Serialize;
 
-use crate::stdio::visible;
+use crate::stdio::sanitize;
 
 pub use atoll_output::{object, unless_empty};
 
-/// How to print.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Format {
-    /// Aligned, with headings.
+pub enum OutputFormat {
+    /// Aligned columns with headings.
     #[default]
     Table,
     /// One JSON document with a `schema` field.
@@ -25,113 +25,122 @@ pub enum Format {
     Plain,
 }
 
-/// An answer in a few words: `plain` for programs that read lines, `said` to people.
-pub fn answer(format: Format, document: &impl Serialize, plain: impl Display, said: impl Display) {
+/// Prints a short result: `document` as JSON, `plain` for scripts or `summary` for people.
+pub fn print_result(
+    format: OutputFormat,
+    document: &impl Serialize,
+    plain: impl Display,
+    summary: impl Display,
+) {
     match format {
-        Format::Json => json(document),
-        Format::Plain => println!("{plain}"),
-        Format::Table => println!("{said}"),
+        OutputFormat::Json => json(document),
+        OutputFormat::Plain => println!("{plain}"),
+        OutputFormat::Table => println!("{summary}"),
     }
 }
 
-/// An answer that is a table. What people are told `beneath` it may be nothing.
+/// Prints a tabular result. `footer` follows the table and may be empty.
 pub fn table(
-    format: Format,
+    format: OutputFormat,
     document: &impl Serialize,
     headings: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
-    beneath: &str,
+    footer: &str,
 ) {
-    if format == Format::Json {
+    if format == OutputFormat::Json {
         return json(document);
     }
     self::rows(format, headings, &rows.into_iter().collect::<Vec<_>>());
-    if format == Format::Table && !beneath.is_empty() {
-        println!("{beneath}");
+    if format == OutputFormat::Table && !footer.is_empty() {
+        println!("{footer}");
     }
 }
 
-/// A row of a table: each cell as it is displayed.
+/// Builds a table row from the `Display` output of each cell.
 #[macro_export]
 macro_rules! cells {
     ($($cell:expr),* $(,)?) => { vec![$($cell.to_string()),*] };
 }
 pub use cells;
 
-/// Something that is not wrong yet, on stderr.
-pub fn warn(what: impl Display) {
-    eprintln!("\x1b[33mwarning\x1b[0m: {what}");
+/// Prints a warning to stderr.
+pub fn warn(message: impl Display) {
+    eprintln!("\x1b[33mwarning\x1b[0m: {message}");
 }
 
-/// One JSON document on stdout.
+/// Prints a JSON document to stdout.
 pub fn json(document: &impl Serialize) {
     print!("{}", json_text(document));
 }
 
-/// The same as text.
+/// Serializes a JSON document, with a trailing newline.
 pub fn json_text(document: &impl Serialize) -> String {
     atoll_output::pretty(document) + "\n"
 }
 
-/// What stands in a cell, and in which colour a terminal shows it.
+/// The text of a table cell and its color on a terminal.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct ColoredCell {
     text: String,
     colour: Option<Color>,
 }
 
-impl Shown {
-    /// With a colour, or as everything else.
-    pub fn of(text: String, colour: Option<Color>) -> Self {
-        Shown { text, colour }
+impl ColoredCell {
+    /// Creates a cell with an optional color.
+    pub fn new(text: String, colour: Option<Color>) -> Self {
+        ColoredCell { text, colour }
     }
 }
 
-impl From<String> for Shown {
+impl From<String> for ColoredCell {
     fn from(text: String) -> Self {
-        Shown::of(text, None)
+        ColoredCell::new(text, None)
     }
 }
 
-impl From<&str> for Shown {
+impl From<&str> for ColoredCell {
     fn from(text: &str) -> Self {
-        Shown::of(text.into(), None)
+        ColoredCell::new(text.into(), None)
     }
 }
 
-/// Columns are aligned if no cell is longer.
+/// Columns are aligned only if no cell exceeds this size.
 const CELL_BYTES_MAX: usize = 16 << 10;
 
-/// One JSON document on a line of its own: for what comes bit by bit.
+/// Prints a JSON document on one line, for streamed output.
 pub fn json_line(document: &impl Serialize) {
     println!("{}", atoll_output::compact(document));
 }
 
-/// Rows as a table with these headings, or as plain lines.
-pub fn rows(format: Format, headings: &[&str], rows: &[Vec<String>]) {
-    let shown = |row: &Vec<String>| row.iter().map(|text| text.as_str().into()).collect();
-    print!("{}", coloured(format, headings, rows.iter().map(shown).collect()));
+/// Prints rows as a table with these headings, or as plain lines.
+pub fn rows(format: OutputFormat, headings: &[&str], rows: &[Vec<String>]) {
+    let to_cells = |row: &Vec<String>| row.iter().map(|text| text.as_str().into()).collect();
+    print!("{}", coloured(format, headings, rows.iter().map(to_cells).collect()));
 }
 
-/// The same as text, with colours. Whoever prints it strips them where nobody can see them.
-pub fn coloured(format: Format, headings: &[&str], rows: Vec<Vec<Shown>>) -> String {
+/// Renders rows with color codes, which the print macros strip if the output is not a terminal.
+pub fn coloured(format: OutputFormat, headings: &[&str], rows: Vec<Vec<ColoredCell>>) -> String {
     match format {
-        Format::Plain | Format::Json => {
-            let line = |row: Vec<Shown>| {
-                let cell = |shown: Shown| visible(&shown.text).replace(['\n', '\t'], " ");
+        OutputFormat::Plain | OutputFormat::Json => {
+            let line = |row: Vec<ColoredCell>| {
+                let cell =
+                    |table_cell: ColoredCell| sanitize(&table_cell.text).replace(['\n', '\t'], " ");
                 row.into_iter().map(cell).collect::<Vec<_>>().join("\t") + "\n"
             };
             rows.into_iter().map(line).collect()
         }
-        // to measure a megabyte takes a second, and no column is as wide
-        Format::Table if rows.iter().flatten().any(|shown| shown.text.len() > CELL_BYTES_MAX) => {
-            let line = |row: Vec<Shown>| {
-                let cells: Vec<_> = row.iter().map(|shown| visible(&shown.text)).collect();
+        // measuring a megabyte takes a second, and such a column could not be displayed anyway
+        OutputFormat::Table
+            if rows.iter().flatten().any(|table_cell| table_cell.text.len() > CELL_BYTES_MAX) =>
+        {
+            let line = |row: Vec<ColoredCell>| {
+                let cells: Vec<_> =
+                    row.iter().map(|table_cell| sanitize(&table_cell.text)).collect();
                 cells.join("  ") + "\n"
             };
             headings.join("  ") + "\n" + &rows.into_iter().map(line).collect::<String>()
         }
-        Format::Table => {
+        OutputFormat::Table => {
             let mut table = Table::new();
             table
                 .load_preset(presets::NOTHING)
@@ -139,9 +148,9 @@ pub fn coloured(format: Format, headings: &[&str], rows: Vec<Vec<Shown>>) -> Str
                 .enforce_styling()
                 .set_header(headings);
             for row in rows {
-                table.add_row(row.into_iter().map(|shown| match shown.colour {
-                    Some(colour) => Cell::new(visible(&shown.text)).fg(colour),
-                    None => Cell::new(visible(&shown.text)),
+                table.add_row(row.into_iter().map(|table_cell| match table_cell.colour {
+                    Some(colour) => Cell::new(sanitize(&table_cell.text)).fg(colour),
+                    None => Cell::new(sanitize(&table_cell.text)),
                 }));
             }
             for column in table.column_iter_mut() {

@@ -21,7 +21,7 @@ use rustix::fs::{Access, access};
 
 use crate::{
     Cli,
-    exit::{Exit, Failed, Result},
+    exit::{CliError, CliResult, Exit},
     stdio,
 };
 
@@ -29,47 +29,48 @@ const SERVER: &str = "atolld";
 const TOOLS: &str = "atoll-tools";
 
 /// Parses the arguments of this process, runs the command and returns its exit code.
-pub fn main<C: Subcommand>(run: impl AsyncFnOnce(Cli<C>) -> Result<()>) -> ExitCode {
+pub fn main<C: Subcommand>(run: impl AsyncFnOnce(Cli<C>) -> CliResult<()>) -> ExitCode {
     let result = match parse() {
         Ok(cli) => runtime().and_then(|runtime| runtime.block_on(run(cli))),
         Err(error) => print_usage(&error),
     };
-    match stdio::end(result) {
+    match stdio::finish(result) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failed) => failed.report(),
     }
 }
 
-fn parse<C: Subcommand>() -> Result<Cli<C>, clap::Error> {
+fn parse<C: Subcommand>() -> CliResult<Cli<C>, clap::Error> {
     let matches = Cli::<C>::command().try_get_matches()?;
     let cluster_is_explicit = matches.value_source("cluster") == Some(ValueSource::CommandLine);
     Ok(Cli { cluster_is_explicit, ..Cli::from_arg_matches(&matches)? })
 }
 
-fn runtime() -> Result<tokio::runtime::Runtime> {
+fn runtime() -> CliResult<tokio::runtime::Runtime> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| Failed::new(Exit::Other, format!("cannot start the runtime: {error}")))
+    runtime
+        .map_err(|error| CliError::new(Exit::Other, format!("cannot start the runtime: {error}")))
 }
 
 /// Prints the requested help text, or the usage error.
-fn print_usage(error: &clap::Error) -> Result<()> {
+fn print_usage(error: &clap::Error) -> CliResult<()> {
     // Escape sequences in a quoted argument could not be distinguished from clap's own colors.
-    let quotes_escapes = env::args_os().any(|word| word.as_encoded_bytes().contains(&b'\x1b'));
+    let quotes_escapes = env::args_os().any(|arg| arg.as_encoded_bytes().contains(&b'\x1b'));
     let text = match quotes_escapes {
         true => error.render().to_string(),
         false => error.render().ansi().to_string(),
     };
     if error.use_stderr() {
         eprint!("{text}");
-        return Err(Failed::silent(Exit::Refused));
+        return Err(CliError::silent(Exit::Refused));
     }
     print!("{text}");
     Ok(())
 }
 
-/// Returns the top-level command that this process was asked to run or to show help for.
+/// Returns the top-level command to run or to show help for.
 pub(crate) fn requested_command() -> Option<String> {
-    first_command(env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()))
+    first_command(env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()))
 }
 
 fn first_command(mut arguments: impl Iterator<Item = String>) -> Option<String> {
@@ -98,8 +99,8 @@ pub fn locate(name: &str) -> io::Result<PathBuf> {
         [directory.to_owned()].into_iter().chain(in_path).map(|dir| dir.join(name));
     let is_executable = |file: &PathBuf| file.is_file() && access(file, Access::EXEC_OK).is_ok();
     candidates.find(is_executable).ok_or_else(|| {
-        let what = format!("{name} is not installed in {} or in PATH", directory.display());
-        io::Error::new(io::ErrorKind::NotFound, what)
+        let message = format!("{name} is not installed in {} or in PATH", directory.display());
+        io::Error::new(io::ErrorKind::NotFound, message)
     })
 }
 
@@ -109,29 +110,29 @@ pub(crate) fn has_tools() -> bool {
 }
 
 /// Replaces this process with the tools and passes all arguments on. Returns only on failure.
-pub(crate) fn exec_tools() -> Failed {
+pub(crate) fn exec_tools() -> CliError {
     exec_with(TOOLS, |tools| tools.args(env::args_os().skip(1)))
 }
 
 /// Replaces this process with the server. Returns only on failure.
-pub(crate) fn exec_server(command: &atolld::NodeCommand) -> Failed {
+pub(crate) fn exec_server(command: &atolld::NodeCommand) -> CliError {
     exec_with(SERVER, |server| server.args(command.to_arguments()))
 }
 
-fn exec_with(name: &str, configure: impl FnOnce(&mut Command) -> &mut Command) -> Failed {
+fn exec_with(name: &str, configure: impl FnOnce(&mut Command) -> &mut Command) -> CliError {
     match locate(name) {
         Ok(path) => {
             let error = configure(&mut Command::new(&path)).exec();
-            Failed::new(Exit::Other, format!("cannot run {}: {error}", path.display()))
+            CliError::new(Exit::Other, format!("cannot run {}: {error}", path.display()))
         }
-        Err(error) => Failed::new(Exit::Other, format!("cannot run this command: {error}"))
-            .hint(format!("`testnet/build` builds {name}; install it beside atoll")),
+        Err(error) => CliError::new(Exit::Other, format!("cannot run this command: {error}"))
+            .hint(format!("build {name} with `testnet/build` and install it next to atoll")),
     }
 }
 
-impl From<atolld::FaultsNotAllowed> for Failed {
-    fn from(error: atolld::FaultsNotAllowed) -> Failed {
-        Failed::refused(error)
+impl From<atolld::FaultsNotAllowed> for CliError {
+    fn from(error: atolld::FaultsNotAllowed) -> CliError {
+        CliError::refused(error)
     }
 }
 

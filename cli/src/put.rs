@@ -1,152 +1,163 @@
-//! `atoll put`: a value in place of what was there.
+//! `atoll put`: writes a value.
 
 use std::io::Read as _;
 
-use atoll_client::{After, ContextToken, Operation, Options, Reading, Seen, Ttl, WriteReply};
+use atoll_client::{
+    ContextToken, Operation, Options, PrewriteRead, ReadValue, Ttl, UpdatedValue, WriteReply,
+};
 use atoll_output::{
-    choices::{context_text, parse_context, parse_ttl},
     key,
+    options::{context_text, parse_context, parse_ttl},
 };
 use clap::Args as ClapArgs;
 
 use crate::{
-    exit::{Failed, Result},
-    name::Name,
-    only_if::{OnlyIf, UnderLock},
-    output::{self, Format},
-    receipt::{self, Asked, Telling},
-    request::Choices,
+    exit::{CliError, CliResult},
+    name::ByteName,
+    only_if::{ConditionFlags, FencingFlags},
+    output::{self, OutputFormat},
+    receipt::{self, OutputOptions, RequestClass},
+    request::RequestFlags,
     session_client::SessionClient,
     stdio,
 };
 
-/// Store a value.
+/// Write a value.
 ///
-/// Reads the key first and replaces exactly what it saw. With --context it replaces what that context stands for, with
-/// --blind nothing: the value then becomes a sibling of whatever is there. In a strong bucket there are no siblings, and nothing is read first.
+/// By default, the key is read first and the observed versions are replaced. With --context, the
+/// versions in that context are replaced. With --blind, nothing is replaced and the value becomes a
+/// sibling of any existing value. Strong buckets have no siblings and skip the read.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
   atoll put cart:7 'two apples'
   atoll put photo - < photo.jpg
   atoll put cart:7 'three pears' -w all --timeout 200ms
-  atoll put cart:7 'four figs' --strict            only owners count: fails rather than let fallbacks stand in
-  atoll put otp:ann 4711 --ttl 5m                  is not shown any more after five minutes
-  atoll put 12A ann --bucket seats --if-absent     in a strong bucket: of two who try, one gets it, and the other exits 8
-  atoll put page new --bucket wiki --token \"$ATOLL_LOCK_TOKEN\"      refused if somebody has taken the lock since
+  atoll put cart:7 'four figs' --strict            fail instead of writing to fallbacks
+  atoll put otp:ann 4711 --ttl 5m                  expire after five minutes
+  atoll put 12A ann --bucket rooms --if-absent     create a strong key; exits with 8 if it exists
+  atoll put page new --bucket wiki --fencing-token \"$ATOLL_LOCK_TOKEN\"
+                                                   fail if a later lock holder has used the key
   atoll put cart:7 x --context \"$(atoll get cart:7 -o json | jq -r .context)\"")]
-pub struct Args {
-    /// The key
-    key: Name,
+pub struct PutArgs {
+    /// Key to write
+    key: ByteName,
 
-    /// The value, or - to read it from the standard input
+    /// Value to write, or - to read it from stdin
     #[arg(allow_negative_numbers = true)]
     value: String,
 
-    /// What to replace: the context of an earlier get, put or del
+    /// Replace only the versions in this causal context, from an earlier get, put or del
     #[arg(long, value_name = "CONTEXT", value_parser = parse_context, conflicts_with = "blind")]
     context: Option<ContextToken>,
 
-    /// Replace nothing: do not read first, make a sibling
+    /// Write without reading first; an existing value becomes a sibling
     #[arg(long)]
     blind: bool,
 
-    /// How long it shall be shown, such as 1h, or never-ending: forever [default: as the bucket says]
+    /// Time to live, e.g. 1h; "forever" disables expiry [default: the bucket's TTL]
     #[arg(long, value_name = "DURATION|forever", value_parser = parse_ttl, default_value = "bucket", hide_default_value = true)]
     ttl: Ttl,
 
     #[command(flatten)]
-    only_if: OnlyIf,
+    only_if: ConditionFlags,
 
     #[command(flatten)]
-    under: UnderLock,
+    fencing: FencingFlags,
 
     #[command(flatten)]
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
 /// Runs the command.
-pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(args: PutArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let value = if args.value == "-" {
         let mut bytes = Vec::new();
-        let most = atoll_wire::limits::VALUE_BYTES_MAX as u64 + 1; // one more, to be refused with its reason
+        // one extra byte, to detect an oversized value
+        let limit = atoll_wire::limits::VALUE_BYTES_MAX as u64 + 1;
         std::io::stdin()
-            .take(most)
+            .take(limit)
             .read_to_end(&mut bytes)
-            .map_err(|error| Failed::refused(format!("standard input: {error}")))?;
-        if bytes.len() as u64 == most {
-            let what = format!("the value is longer than {} bytes, the most allowed", most - 1);
-            return Err(Failed::refused(what));
+            .map_err(|error| CliError::refused(format!("cannot read stdin: {error}")))?;
+        if bytes.len() as u64 == limit {
+            let message = format!("the value exceeds the limit of {} bytes", limit - 1);
+            return Err(CliError::refused(message));
         }
         bytes
     } else {
         args.value.into_bytes()
     };
-    let mut caller = SessionClient::connect(&args.choices, cluster).await?;
-    caller.options.ttl = args.ttl;
-    args.only_if.choose(args.under, &mut caller.options);
+    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+    session.options.ttl = args.ttl;
+    args.only_if.apply(args.fencing, &mut session.options);
     let written = async {
         let context = match (args.context, args.blind) {
             (Some(context), _) => Some(context),
             (None, true) => None,
-            (None, false) if caller.is_strong().await? => None,
-            (None, false) => seen(&caller, args.key.as_bytes()).await?,
+            (None, false) if session.is_strong().await? => None,
+            (None, false) => read_context(&session, args.key.as_bytes()).await?,
         };
         let put = Operation::Put { value: value.into(), expires_ms: None };
-        caller.change(&args.key, &put, context.as_ref()).await
+        session.change(&args.key, &put, context.as_ref()).await
     };
     let written = written.await;
-    caller.close().await;
-    show("atoll.put/v1", "stored", &args.key, &written?, &caller.telling(format))
+    session.close().await;
+    show("atoll.put/v1", "stored", &args.key, &written?, &session.output_options(format))
 }
 
-/// The context of what can be seen of a key before it is replaced.
-async fn seen(caller: &SessionClient, key: &[u8]) -> Result<Option<ContextToken>> {
-    let read = |options: Options| async move { caller.try_read_with(key, &options).await };
-    let seen = Seen::before_a_put(&caller.options, read).await;
-    let seen = seen.map_err(|error| receipt::failure(Asked::Read, &error))?;
-    if let Some(missed) = seen.missed {
+/// Reads the causal context of a key before it is overwritten.
+async fn read_context(session: &SessionClient, key: &[u8]) -> CliResult<Option<ContextToken>> {
+    let read = |options: Options| async move { session.try_read_with(key, &options).await };
+    let pre_read = PrewriteRead::perform(&session.options, read).await;
+    let pre_read = pre_read.map_err(|error| receipt::failure(RequestClass::Read, &error))?;
+    if let Some(missed) = pre_read.missed {
         eprintln!("{missed}");
     }
-    Ok(seen.context)
+    Ok(pre_read.context)
 }
 
-/// Prints what a write has done.
+/// Prints the result of a write.
 ///
 /// # Errors
-/// It is done, but this could not be written.
+/// Fails if the output cannot be written. The write itself has succeeded.
 pub fn show(
     schema: &'static str,
-    deed: &str,
-    key: &Name,
+    action: &str,
+    key: &ByteName,
     written: &WriteReply,
-    telling: &Telling,
-) -> Result<()> {
-    let (done, plain) = match &written.receipt.agreed {
-        Some(agreed) => {
-            let revision = agreed.revision;
-            match agreed.sum {
+    output_options: &OutputOptions,
+) -> CliResult<()> {
+    let (description, plain) = match &written.receipt.consensus {
+        Some(agreement) => {
+            let revision = agreement.revision;
+            match agreement.sum {
                 Some(sum) => {
-                    (format!("{deed} `{key}`: {sum}, at revision {revision}"), sum.to_string())
+                    (format!("{action} `{key}`: {sum}, at revision {revision}"), sum.to_string())
                 }
-                None => (format!("{deed} `{key}` at revision {revision}"), revision.to_string()),
+                None => (format!("{action} `{key}` at revision {revision}"), revision.to_string()),
             }
         }
         None => {
             let (dot, context) = (&written.dot, context_text(&written.context));
             let after = written.after.as_ref().map(summary).unwrap_or_default();
-            (format!("{deed} `{key}` as {dot}{after}"), format!("{dot}\t{context}"))
+            (format!("{action} `{key}` as {dot}{after}"), format!("{dot}\t{context}"))
         }
     };
-    output::answer(telling.format, &key::written(schema, key, written), plain, &done);
-    receipt::print(Asked::Write, &written.receipt, telling);
-    stdio::answered(done)
+    output::print_result(
+        output_options.format,
+        &key::written(schema, key, written),
+        plain,
+        &description,
+    );
+    receipt::print(RequestClass::Write, &written.receipt, output_options);
+    stdio::check_output(description)
 }
 
-/// What a change has left, as the end of a line. Sets and maps may be long, so they are only counted.
-fn summary(After { reading, added, removed }: &After) -> String {
+/// Formats the value after a write as a line suffix. Sets and maps can be large, so only counts are
+/// shown.
+fn summary(UpdatedValue { reading, added, removed }: &UpdatedValue) -> String {
     match reading {
-        Reading::Set(_) | Reading::Map(_) => format!(": {added} added, {removed} removed"),
-        other => format!(": now {}", crate::reading::in_a_line(other)),
+        ReadValue::Set(_) | ReadValue::Map(_) => format!(": {added} added, {removed} removed"),
+        other => format!(": now {}", crate::reading::single_line(other)),
     }
 }

@@ -1,65 +1,73 @@
-//! What a read has found, as people and programs see it: one way for each kind of value.
+//! Prints the result of a read for each kind of value.
 
-use atoll_client::{Kind, NodeId, ReadReply, Reading, Sibling};
-use atoll_output::{key, reading::moment};
+use atoll_client::{Kind, NodeId, ReadReply, ReadValue, Sibling};
+use atoll_output::{key, reading::format_timestamp};
 use data_encoding::{BASE64, DecodeError};
 
 use crate::{
-    exit::{Exit, Failed, Result},
-    name::Name,
-    output::{self, Format, cells},
-    receipt::{self, Asked, Telling},
-    stdio::steers,
+    exit::{CliError, CliResult, Exit},
+    name::ByteName,
+    output::{self, OutputFormat, cells},
+    receipt::{self, OutputOptions, RequestClass},
+    stdio::is_terminal_control,
 };
 
-/// Prints what was found; exits 3 if there is nothing.
-pub fn show(schema: &'static str, name: &Name, read: &ReadReply, telling: &Telling) -> Result<()> {
-    let format = telling.format;
-    // an empty counter is 0 and an empty flag is off: that is a value
-    let may_be_nothing = !matches!(read.reading, Reading::Counter(_) | Reading::Flag(_));
-    let nothing = may_be_nothing && read.reading.is_nothing();
+/// Prints the result of a read. Fails with exit code 3 if the key has no value.
+pub fn show(
+    schema: &'static str,
+    name: &ByteName,
+    read: &ReadReply,
+    output_options: &OutputOptions,
+) -> CliResult<()> {
+    let format = output_options.format;
+    // an empty counter reads as 0 and an empty flag as off, so they always have a value
+    let can_be_absent = !matches!(read.reading, ReadValue::Counter(_) | ReadValue::Flag(_));
+    let is_absent = can_be_absent && read.reading.is_absent();
     match format {
-        Format::Json => output::json(&key::read(schema, name, read)),
-        Format::Plain => lines(&read.reading).iter().for_each(|line| println!("{line}")),
-        Format::Table => table(&read.reading),
+        OutputFormat::Json => output::json(&key::read(schema, name, read)),
+        OutputFormat::Plain => lines(&read.reading).iter().for_each(|line| println!("{line}")),
+        OutputFormat::Table => table(&read.reading),
     }
-    receipt::print(Asked::Read, &read.receipt, telling);
-    if !nothing {
+    receipt::print(RequestClass::Read, &read.receipt, output_options);
+    if !is_absent {
         return Ok(());
     }
-    let why = match &read.reading {
-        Reading::Strong { revision: 1.., .. } => "deleted",
-        Reading::Strong { .. } => "never written",
-        _ if read.context.is_some() => "deleted, or expired",
-        _ => "never written, or deleted some time ago",
+    let reason = match &read.reading {
+        ReadValue::Strong { revision: 1.., .. } => "deleted",
+        ReadValue::Strong { .. } => "never written",
+        _ if read.context.is_some() => "deleted or expired",
+        _ => "never written, or deleted and garbage-collected",
     };
     Err(match format {
-        Format::Json => Failed::silent(Exit::NotFound),
-        Format::Table | Format::Plain => {
-            Failed::new(Exit::NotFound, format!("`{name}` has no value ({why})"))
+        OutputFormat::Json => CliError::silent(Exit::NotFound),
+        OutputFormat::Table | OutputFormat::Plain => {
+            CliError::new(Exit::NotFound, format!("`{name}` has no value ({reason})"))
         }
     })
 }
 
-/// Refuses a value of another kind than the command is for.
-pub fn expect(kind: Kind, read: &ReadReply) -> Result<()> {
+/// Fails if the value is not of the kind that the command expects.
+pub fn require_kind(kind: Kind, read: &ReadReply) -> CliResult<()> {
     let found = read.reading.kind();
     if found == kind {
         return Ok(());
     }
-    let what = format!("the bucket holds values of the kind `{found}`, not `{kind}`");
-    Err(Failed::refused(what).hint("atoll get KEY reads every kind; --bucket names another bucket"))
+    let message = format!("the bucket's kind is `{found}`, but this command requires `{kind}`");
+    Err(CliError::refused(message)
+        .hint("use `atoll get KEY`, which reads any kind, or select another bucket with --bucket"))
 }
 
-/// All that was found, in one line.
-pub fn in_a_line(reading: &Reading) -> String {
+/// Formats a complete value on one line.
+pub fn single_line(reading: &ReadValue) -> String {
     match reading {
-        Reading::Register(siblings) => {
-            siblings.iter().map(|one| line_of(&one.value)).collect::<Vec<_>>().join(" | ")
-        }
-        Reading::Lww(value) => value.iter().map(|one| line_of(&one.value)).collect(),
-        Reading::Strong { value, .. } => value.iter().map(|value| line_of(value)).collect(),
-        Reading::Map(_) => {
+        ReadValue::Register(siblings) => siblings
+            .iter()
+            .map(|sibling| encode_line(&sibling.value))
+            .collect::<Vec<_>>()
+            .join(" | "),
+        ReadValue::Lww(value) => value.iter().map(|sibling| encode_line(&sibling.value)).collect(),
+        ReadValue::Strong { value, .. } => value.iter().map(|value| encode_line(value)).collect(),
+        ReadValue::Map(_) => {
             let paths = paths(reading).into_iter().map(|[path, value]| format!("{path}={value}"));
             paths.collect::<Vec<_>>().join(", ")
         }
@@ -67,87 +75,94 @@ pub fn in_a_line(reading: &Reading) -> String {
     }
 }
 
-/// Each value in a line of its own, as programs take it apart.
-pub fn values_in_lines(reading: &Reading) -> Vec<String> {
+/// Formats each sibling on its own line, for scripts.
+pub fn value_lines(reading: &ReadValue) -> Vec<String> {
     match reading {
-        Reading::Register(siblings) => siblings.iter().map(|one| line_of(&one.value)).collect(),
-        other if other.is_nothing() => Vec::new(),
-        other => vec![in_a_line(other)],
+        ReadValue::Register(siblings) => {
+            siblings.iter().map(|sibling| encode_line(&sibling.value)).collect()
+        }
+        other if other.is_absent() => Vec::new(),
+        other => vec![single_line(other)],
     }
 }
 
-/// One line per value, tab-separated.
-fn lines(reading: &Reading) -> Vec<String> {
-    let of_sibling = |sibling: &Sibling| format!("{}\t{}", sibling.dot, line_of(&sibling.value));
+/// Formats the value as tab-separated lines.
+fn lines(reading: &ReadValue) -> Vec<String> {
+    let sibling_line =
+        |sibling: &Sibling| format!("{}\t{}", sibling.dot, encode_line(&sibling.value));
     match reading {
-        Reading::Register(siblings) => siblings.iter().map(of_sibling).collect(),
-        Reading::Lww(value) => value.iter().map(of_sibling).collect(),
-        Reading::Counter(value) => vec![value.to_string()],
-        Reading::Set(elements) => {
-            elements.iter().map(|element| Name::from(element).to_string()).collect()
+        ReadValue::Register(siblings) => siblings.iter().map(sibling_line).collect(),
+        ReadValue::Lww(value) => value.iter().map(sibling_line).collect(),
+        ReadValue::Counter(value) => vec![value.to_string()],
+        ReadValue::Set(elements) => {
+            elements.iter().map(|element| ByteName::from(element).to_string()).collect()
         }
-        Reading::Flag(on) => vec![on_off(*on).into()],
-        Reading::Max(value) => value.iter().map(ToString::to_string).collect(),
-        Reading::Strong { revision, value } => {
-            value.iter().map(|value| format!("{revision}\t{}", line_of(value))).collect()
+        ReadValue::Flag(on) => vec![on_off(*on).into()],
+        ReadValue::Max(value) => value.iter().map(ToString::to_string).collect(),
+        ReadValue::Strong { revision, value } => {
+            value.iter().map(|value| format!("{revision}\t{}", encode_line(value))).collect()
         }
-        Reading::Map(_) => {
+        ReadValue::Map(_) => {
             paths(reading).into_iter().map(|[path, value]| format!("{path}\t{value}")).collect()
         }
     }
 }
 
-fn table(reading: &Reading) {
+fn table(reading: &ReadValue) {
     match reading {
-        Reading::Register(siblings) if siblings.len() > 1 => {
+        ReadValue::Register(siblings) if siblings.len() > 1 => {
             siblings_table(siblings);
-            println!("{} siblings: a put replaces them all", siblings.len());
+            println!("{} siblings; the next put replaces all of them", siblings.len());
         }
-        Reading::Register(siblings) => {
-            siblings.iter().for_each(|one| println!("{}", shown(&one.value)));
+        ReadValue::Register(siblings) => {
+            siblings.iter().for_each(|sibling| println!("{}", display_value(&sibling.value)));
         }
-        Reading::Lww(value) => {
-            value.iter().for_each(|one| println!("{}", shown(&one.value)));
+        ReadValue::Lww(value) => {
+            value.iter().for_each(|sibling| println!("{}", display_value(&sibling.value)));
         }
-        Reading::Strong { value, .. } => {
-            value.iter().for_each(|value| println!("{}", shown(value)));
+        ReadValue::Strong { value, .. } => {
+            value.iter().for_each(|value| println!("{}", display_value(value)));
         }
-        Reading::Map(fields) if !fields.is_empty() => {
+        ReadValue::Map(fields) if !fields.is_empty() => {
             let rows: Vec<Vec<String>> = paths(reading).into_iter().map(Vec::from).collect();
-            output::rows(Format::Table, &["FIELD", "VALUE"], &rows);
+            output::rows(OutputFormat::Table, &["FIELD", "VALUE"], &rows);
         }
-        Reading::Counter(_)
-        | Reading::Set(_)
-        | Reading::Flag(_)
-        | Reading::Max(_)
-        | Reading::Map(_) => {
+        ReadValue::Counter(_)
+        | ReadValue::Set(_)
+        | ReadValue::Flag(_)
+        | ReadValue::Max(_)
+        | ReadValue::Map(_) => {
             lines(reading).iter().for_each(|line| println!("{line}"));
         }
     }
 }
 
-/// Siblings with who wrote them, and when.
+/// Prints the siblings with their dot, node and write time.
 pub fn siblings_table(siblings: &[Sibling]) {
     let row = |sibling: &Sibling| {
-        let (dot, written) = (&sibling.dot, moment(sibling.written_ms));
-        cells![dot, NodeId(dot.actor.node), written, shown(&sibling.value)]
+        let (dot, written) = (&sibling.dot, format_timestamp(sibling.written_ms));
+        cells![dot, NodeId(dot.actor.node), written, display_value(&sibling.value)]
     };
     let rows: Vec<Vec<String>> = siblings.iter().map(row).collect();
-    output::rows(Format::Table, &["WRITTEN BY", "NODE", "AT", "VALUE"], &rows);
+    output::rows(OutputFormat::Table, &["DOT", "NODE", "WRITTEN", "VALUE"], &rows);
 }
 
-/// The leaves of a map, each under its path.
-fn paths(reading: &Reading) -> Vec<[String; 2]> {
+/// Returns the path and value of each leaf of a map.
+fn paths(reading: &ReadValue) -> Vec<[String; 2]> {
     let mut found = Vec::new();
-    gather(reading, "", &mut found);
+    collect_leaves(reading, "", &mut found);
     found
 }
 
-fn gather(reading: &Reading, path: &str, found: &mut Vec<[String; 2]>) {
-    let Reading::Map(fields) = reading else {
+fn collect_leaves(reading: &ReadValue, path: &str, found: &mut Vec<[String; 2]>) {
+    let ReadValue::Map(fields) = reading else {
         let values = match reading {
-            Reading::Register(siblings) => siblings.iter().map(|one| line_of(&one.value)).collect(),
-            Reading::Lww(value) => value.iter().map(|one| line_of(&one.value)).collect(),
+            ReadValue::Register(siblings) => {
+                siblings.iter().map(|sibling| encode_line(&sibling.value)).collect()
+            }
+            ReadValue::Lww(value) => {
+                value.iter().map(|sibling| encode_line(&sibling.value)).collect()
+            }
             other => lines(other),
         };
         found.push([path.to_owned(), values.join(", ")]);
@@ -155,8 +170,8 @@ fn gather(reading: &Reading, path: &str, found: &mut Vec<[String; 2]>) {
     };
     for (field, reading) in fields {
         let separator = if path.is_empty() { "" } else { "/" };
-        let name = Name::from(&field.name).in_path();
-        gather(reading, &format!("{path}{separator}{name}:{}", field.kind), found);
+        let name = ByteName::from(&field.name).in_path();
+        collect_leaves(reading, &format!("{path}{separator}{name}:{}", field.kind), found);
     }
 }
 
@@ -164,43 +179,48 @@ fn on_off(on: bool) -> &'static str {
     if on { "on" } else { "off" }
 }
 
-/// A value for people: text as it is, anything else in base64.
-pub fn shown(value: &[u8]) -> String {
+/// Formats a value for display: unchanged if it is printable text, otherwise in base64.
+pub fn display_value(value: &[u8]) -> String {
     match std::str::from_utf8(value) {
-        Ok(text) if !text.contains(|c: char| steers(c) && c != '\n' && c != '\t') => text.into(),
-        _ => format!("{IN_BASE64}{}", BASE64.encode(value)),
+        Ok(text) if !text.contains(|c: char| is_terminal_control(c) && c != '\n' && c != '\t') => {
+            text.into()
+        }
+        _ => format!("{BASE64_PREFIX}{}", BASE64.encode(value)),
     }
 }
 
-/// A value in a line that programs take apart: it holds no line end or tab, and what begins with `base64:` is base64.
-pub fn line_of(value: &[u8]) -> String {
+/// Encodes a value for line-based output. The result contains no newline or tab, and starts with
+/// `base64:` only if it is base64.
+pub fn encode_line(value: &[u8]) -> String {
     match std::str::from_utf8(value) {
-        Ok(text) if !text.contains(steers) && !text.starts_with(IN_BASE64) => text.into(),
-        _ => format!("{IN_BASE64}{}", BASE64.encode(value)),
+        Ok(text) if !text.contains(is_terminal_control) && !text.starts_with(BASE64_PREFIX) => {
+            text.into()
+        }
+        _ => format!("{BASE64_PREFIX}{}", BASE64.encode(value)),
     }
 }
 
-/// The value that such a line stands for.
+/// Decodes a value produced by [`encode_line`].
 ///
 /// # Errors
-/// It begins with `base64:` and is none.
-pub fn value_of(line: &[u8]) -> Result<Vec<u8>, DecodeError> {
-    match line.strip_prefix(IN_BASE64.as_bytes()) {
+/// Fails if the line starts with `base64:` but is not valid base64.
+pub fn decode_line(line: &[u8]) -> CliResult<Vec<u8>, DecodeError> {
+    match line.strip_prefix(BASE64_PREFIX.as_bytes()) {
         Some(text) => BASE64.decode(text),
         None => Ok(line.to_vec()),
     }
 }
 
-/// What a value begins with that is not printed as it is.
-const IN_BASE64: &str = "base64:";
+/// The prefix of a base64-encoded value.
+const BASE64_PREFIX: &str = "base64:";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// What `mget -o plain` prints `mput -` takes, byte for byte, and nothing in it ends a line or steers a terminal.
+    /// `mput -` must read back the exact bytes that `mget -o plain` prints.
     #[test]
-    fn a_value_in_a_line_is_read_back() {
+    fn line_encoding_round_trips_without_control_characters() {
         let values: [&[u8]; 7] = [
             b"",
             b"plain",
@@ -211,10 +231,10 @@ mod tests {
             b"base64:aGk=",
         ];
         for value in values {
-            let line = line_of(value);
-            assert!(!line.contains(steers), "{line:?}");
-            assert_eq!(value_of(line.as_bytes()).as_deref(), Ok(value), "{line:?}");
+            let line = encode_line(value);
+            assert!(!line.contains(is_terminal_control), "{line:?}");
+            assert_eq!(decode_line(line.as_bytes()).as_deref(), Ok(value), "{line:?}");
         }
-        assert!(value_of(b"base64:a").is_err());
+        assert!(decode_line(b"base64:a").is_err());
     }
 }

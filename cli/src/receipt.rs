@@ -1,51 +1,57 @@
-//! Who answered, and what the answer stands for: the same words after every request.
+//! Prints the receipt of a request: the replica responses and the guarantee achieved.
 //!
-//! One line below what was printed, or with `-v` one line per replica; what a failure has left behind is in
-//! [`crate::failure`], the steps of a traced request are in `steps`.
+//! The receipt is one line below the result, or one line per replica with `-v`. See
+//! [`crate::failure`] for failed requests and `steps` for traces.
 
 use std::collections::BTreeMap;
 
-use atoll_client::{FieldChange, NodeId, Operation, Promise, Receipt, View};
-use atoll_output::receipt::{answered, ballot};
+use atoll_client::{FieldChange, Guarantee, NodeId, Operation, Receipt, View};
+use atoll_output::receipt::{ballot, is_response};
 
-use crate::{output::Format, steps};
+use crate::{output::OutputFormat, steps};
 
 pub use crate::failure::failure;
-pub use atoll_output::receipt::{of_read, of_write};
+pub use atoll_output::receipt::{for_read, for_write};
 
-/// How an answer is told.
+/// The options for printing a result and its receipt.
 #[derive(Clone, Default)]
-pub struct Telling {
-    /// What goes to stdout.
-    pub format: Format,
-    /// Whether each replica gets a line of its own.
+pub struct OutputOptions {
+    /// The output format.
+    pub format: OutputFormat,
+    /// True to print one line per replica.
     pub verbose: bool,
-    /// The zone of each member, for those lines.
+    /// The zone of each member, for verbose output.
     pub zones: BTreeMap<u32, String>,
 }
 
-impl Telling {
-    /// In the zones of this view.
-    pub fn new(format: Format, verbose: bool, view: &View) -> Self {
+impl OutputOptions {
+    /// Creates the options, taking the zones from `view`.
+    pub fn new(format: OutputFormat, verbose: bool, view: &View) -> Self {
         let members = view.members().iter();
         let zones = members.map(|member| (member.id.0, member.zone.clone())).collect();
-        Telling { format, verbose, zones }
+        OutputOptions { format, verbose, zones }
     }
 }
 
-/// A receipt below what was printed: who did what, what the answer stands for, and the steps if they were asked for. All of
-/// it goes to stderr; a program reads JSON, which says the same.
-pub fn print(asked: Asked, receipt: &Receipt, telling: &Telling) {
+/// Prints the replica responses, the guarantee and any trace to stderr. JSON output includes this
+/// information in the document instead.
+pub fn print(request_class: RequestClass, receipt: &Receipt, output_options: &OutputOptions) {
     let mut lines = Vec::new();
-    match (telling.verbose, telling.format) {
-        (true, Format::Table | Format::Plain) => {
-            lines.extend(replica_lines(receipt, &telling.zones));
-            lines.push(format!("{}: {}", promise(asked, receipt), why(asked, receipt)));
+    match (output_options.verbose, output_options.format) {
+        (true, OutputFormat::Table | OutputFormat::Plain) => {
+            lines.extend(replica_lines(receipt, &output_options.zones));
+            lines.push(format!(
+                "{}: {}",
+                describe_guarantee(request_class, receipt),
+                explain_guarantee(request_class, receipt)
+            ));
         }
-        (false, Format::Table) => lines.extend([line(receipt), promise(asked, receipt)]),
-        (false, Format::Plain) | (_, Format::Json) => {}
+        (false, OutputFormat::Table) => {
+            lines.extend([line(receipt), describe_guarantee(request_class, receipt)])
+        }
+        (false, OutputFormat::Plain) | (_, OutputFormat::Json) => {}
     }
-    if telling.format != Format::Json
+    if output_options.format != OutputFormat::Json
         && let Some(trace) = &receipt.trace
     {
         lines.extend(steps::lines(trace));
@@ -55,23 +61,23 @@ pub fn print(asked: Asked, receipt: &Receipt, telling: &Telling) {
     }
 }
 
-/// One line per replica: node, zone, role, what it did, when.
+/// Returns one line per replica: node, zone, role, outcome and latency.
 pub fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<String> {
     let rows: Vec<[String; 5]> = receipt
         .replicas
         .iter()
         .map(|replica| {
-            let role = match replica.stands_in_for {
-                Some(owner) if owner == replica.node => "owner in doubt".into(),
+            let role = match replica.fallback_for {
+                Some(owner) if owner == replica.node => "owner (recovering)".into(),
                 Some(owner) => format!("fallback for {}", NodeId(owner)),
                 None => "owner".into(),
             };
-            let time = match answered(replica.outcome) {
+            let time = match is_response(replica.outcome) {
                 true => format!("{:.1} ms", f64::from(replica.micros) / 1000.0),
                 false => "-".into(),
             };
             let zone = zones.get(&replica.node).cloned().unwrap_or_else(|| "?".into());
-            let outcome = replica.outcome.word().into();
+            let outcome = replica.outcome.as_str().into();
             [NodeId(replica.node).to_string(), zone, role, outcome, time]
         })
         .collect();
@@ -84,63 +90,68 @@ pub fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<St
         let [a, b, c, d, e] = widths;
         lines.push(format!("  {node:a$}  {zone:b$}  {role:c$}  {outcome:d$}  {time:>e$}"));
     }
-    if let Some(rest) = rest(receipt) {
+    if let Some(rest) = hints_and_repairs(receipt) {
         lines.push(format!("  {rest}"));
     }
     lines
 }
 
-/// Why an answer stands for what it does.
-fn why(asked: Asked, receipt: &Receipt) -> String {
+/// Explains why the request has its guarantee.
+fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
     let Receipt { n, needed, owners_needed, durable_needed, .. } = *receipt;
-    let (done, others) = match asked.writes() {
-        true => ("acknowledged this", "answer the read"),
-        false => ("answered this", "acknowledged the write"),
+    let (this_request, other_request) = match request_class.writes() {
+        true => ("acknowledged this write", "serve a read"),
+        false => ("served this read", "acknowledged a write"),
     };
-    let mut why = match receipt.promise() {
-        Promise::Strict { meets } => format!(
-            "{owners_needed} + {meets} > {n}, so of {n} owners any {owners_needed} that {done} and any {meets} that {others} \
-             have one in common"
+    let mut reason = match receipt.guarantee() {
+        Guarantee::Strict { overlaps_with: meets } => format!(
+            "{owners_needed} + {meets} > {n}, so the {owners_needed} of {n} owners that \
+                 {this_request} overlap with any {meets} that {other_request}"
         ),
-        Promise::Eventual => {
-            format!("{needed} of {n} had to answer, and none of them had to be an owner")
+        Guarantee::Eventual => {
+            format!("{needed} of {n} responses were required, and none had to come from an owner")
         }
-        Promise::Linearizable => {
-            let agreed = receipt.agreed.as_ref();
-            let trips = agreed.map_or(0, |agreed| agreed.round_trips);
-            let times = if trips == 1 { "1 round trip" } else { &format!("{trips} round trips") };
-            let under = agreed.map_or_else(String::new, |agreed| ballot(agreed.ballot));
+        Guarantee::Linearizable => {
+            let agreement = receipt.consensus.as_ref();
+            let trips = agreement.map_or(0, |agreement| agreement.round_trips);
+            let round_trips =
+                if trips == 1 { "1 round trip" } else { &format!("{trips} round trips") };
+            let ballot_text =
+                agreement.map_or_else(String::new, |agreement| ballot(agreement.ballot));
             format!(
-                "more than half of the {n} owners have it on disk, under ballot {under}, after {times}"
+                "a majority of the {n} owners has it on disk (ballot {ballot_text}, \
+                     {round_trips})"
             )
         }
     };
-    if asked.writes() && durable_needed < needed {
-        why.push_str(&format!(
-            "; only {durable_needed} of the {needed} acknowledgements had to be fsynced (--dw), so a power failure everywhere \
-             may take it"
+    if request_class.writes() && durable_needed < needed {
+        reason.push_str(&format!(
+            "; only {durable_needed} of the {needed} acknowledgements had to be fsynced \
+                 (--dw), so a cluster-wide power failure may lose the write"
         ));
     }
-    why
+    reason
 }
 
-/// What an answer stands for, for people.
-pub fn promise(asked: Asked, receipt: &Receipt) -> String {
-    match (receipt.promise(), asked) {
-        (Promise::Strict { meets }, asked) if asked.writes() => {
-            format!("strict: every read that {} answer sees it", owners(meets))
+/// Describes the guarantee that the request achieved.
+pub fn describe_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
+    match (receipt.guarantee(), request_class) {
+        (Guarantee::Strict { overlaps_with: meets }, request_class) if request_class.writes() => {
+            format!("strict: visible to every read from {}", owners(meets))
         }
-        (Promise::Strict { meets }, _) => {
-            format!("strict: sees every write that {} acknowledged", owners(meets))
+        (Guarantee::Strict { overlaps_with: meets }, _) => {
+            format!("strict: reflects every write acknowledged by {}", owners(meets))
         }
-        (Promise::Linearizable, _) => {
-            let revision = receipt.agreed.as_ref().map_or(0, |agreed| agreed.revision);
+        (Guarantee::Linearizable, _) => {
+            let revision = receipt.consensus.as_ref().map_or(0, |agreement| agreement.revision);
             format!(
-                "linearizable, revision {revision}: whoever asks from now on sees this or something newer"
+                "linearizable, revision {revision}: every later read returns this revision \
+                     or a newer one"
             )
         }
-        (Promise::Eventual, _) => {
-            "eventual: fallbacks may stand in for owners (--strict counts owners only)".into()
+        (Guarantee::Eventual, _) => {
+            "eventual: fallbacks may substitute for owners (use --strict to count only owners)"
+                .into()
         }
     }
 }
@@ -149,100 +160,101 @@ fn owners(count: u8) -> String {
     if count == 1 { "an owner".into() } else { format!("{count} owners") }
 }
 
-/// A receipt for people, one line: `n2 coordinated: n2 durable 0.4 ms, n4 for n3 durable 0.9 ms, n5 pending`.
+/// Formats a receipt as one line: `n2 coordinated: n2 durable 0.4 ms, n4 for n3 durable 0.9 ms, n5
+/// pending`.
 pub fn line(receipt: &Receipt) -> String {
     let replicas: Vec<String> = receipt
         .replicas
         .iter()
         .map(|replica| {
-            let node = match replica.stands_in_for {
-                Some(owner) if owner == replica.node => format!("{} (in doubt)", NodeId(owner)),
+            let node = match replica.fallback_for {
+                Some(owner) if owner == replica.node => format!("{} (recovering)", NodeId(owner)),
                 Some(owner) => format!("{} for {}", NodeId(replica.node), NodeId(owner)),
                 None => NodeId(replica.node).to_string(),
             };
-            if answered(replica.outcome) {
+            if is_response(replica.outcome) {
                 let ms = f64::from(replica.micros) / 1000.0;
-                format!("{node} {} {ms:.1} ms", replica.outcome.word())
+                format!("{node} {} {ms:.1} ms", replica.outcome.as_str())
             } else {
-                format!("{node} {}", replica.outcome.word())
+                format!("{node} {}", replica.outcome.as_str())
             }
         })
         .collect();
     let mut line = format!("{} coordinated: {}", NodeId(receipt.coordinator), replicas.join(", "));
-    if let Some(rest) = rest(receipt) {
+    if let Some(rest) = hints_and_repairs(receipt) {
         line.push_str(&format!("; {rest}"));
     }
     line
 }
 
-/// What happens beside the answers: hints and repairs.
-fn rest(receipt: &Receipt) -> Option<String> {
+/// Describes the hints and read repairs that the request caused.
+fn hints_and_repairs(receipt: &Receipt) -> Option<String> {
     let parts = [
-        ("hints kept for", &receipt.hinted),
-        ("no room for hints for", &receipt.unhinted),
+        ("hints stored for", &receipt.hinted),
+        ("hint limit reached for", &receipt.unhinted),
         ("repairing", &receipt.repaired),
     ];
     let parts = parts.iter().filter(|(_, nodes)| !nodes.is_empty());
     let parts: Vec<String> =
-        parts.map(|(what, nodes)| format!("{what} {}", names(nodes))).collect();
+        parts.map(|(label, nodes)| format!("{label} {}", names(nodes))).collect();
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
-/// Nodes by name.
+/// Formats node IDs as a comma-separated list of names.
 pub fn names(nodes: &[u32]) -> String {
     nodes.iter().map(|node| NodeId(*node).to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// What was asked for, for the words of an error: what a repetition would do.
+/// The class of a request, which determines the retry advice in its error message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum RequestClass {
     /// A read.
     Read,
-    /// A read of a strong key: nobody can choose how many answer.
-    ReadAgreed,
-    /// A put or a delete: done twice it may leave siblings.
+    /// A read of a strong key, whose quorum cannot be changed.
+    StrongRead,
+    /// A put or delete. A retry may create siblings.
     Write,
-    /// Something is counted: done twice it counts twice.
-    Count,
-    /// Something is counted under a number: done twice it counts once.
-    CountOnce,
-    /// Done twice it is the same as done once.
-    Merge,
-    /// A strong key is changed: under the same number it is done once.
-    Agree,
-    /// Several strong keys as one.
+    /// An increment. A retry may count twice.
+    Increment,
+    /// An increment with an operation ID. A retry counts once.
+    IdempotentIncrement,
+    /// An idempotent CRDT operation.
+    Idempotent,
+    /// A write to a strong key. A retry with the same operation ID is applied once.
+    StrongWrite,
+    /// A transaction on several strong keys.
     Transact,
 }
 
-impl Asked {
-    /// Of a change, with a number of its own or without.
-    pub fn of(operation: &Operation, has_number: bool) -> Self {
+impl RequestClass {
+    /// Classifies a write, given whether it has an operation ID.
+    pub fn for_operation(operation: &Operation, has_operation_id: bool) -> Self {
         match operation {
-            Operation::Put { .. } | Operation::Clear => Asked::Write,
-            _ if counts(operation) && has_number => Asked::CountOnce,
-            _ if counts(operation) => Asked::Count,
+            Operation::Put { .. } | Operation::Clear => RequestClass::Write,
+            _ if has_increment(operation) && has_operation_id => RequestClass::IdempotentIncrement,
+            _ if has_increment(operation) => RequestClass::Increment,
             Operation::Increment(_)
             | Operation::Add(_)
             | Operation::Remove(_)
             | Operation::Enable
             | Operation::Disable
             | Operation::Raise(_)
-            | Operation::Update(_) => Asked::Merge,
+            | Operation::Update(_) => RequestClass::Idempotent,
         }
     }
 
-    /// Whether it changes something.
+    /// Returns true if the request modifies data.
     pub fn writes(self) -> bool {
-        !matches!(self, Asked::Read | Asked::ReadAgreed)
+        !matches!(self, RequestClass::Read | RequestClass::StrongRead)
     }
 }
 
-/// Whether there is an increment in it.
-fn counts(operation: &Operation) -> bool {
+/// Returns true if the operation contains an increment.
+fn has_increment(operation: &Operation) -> bool {
     match operation {
         Operation::Increment(_) => true,
         Operation::Update(changes) => changes.iter().any(
-            |(_, change)| matches!(change, FieldChange::Change(operation) if counts(operation)),
+            |(_, change)| matches!(change, FieldChange::Change(operation) if has_increment(operation)),
         ),
         _ => false,
     }
@@ -250,15 +262,15 @@ fn counts(operation: &Operation) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use atoll_client::{Outcome, ReplicaReport};
+    use atoll_client::{ReplicaOutcome, ReplicaReport};
     use atoll_ring::Epoch;
 
     use super::*;
 
     fn receipt(owners_needed: u8) -> Receipt {
-        let line = |node, stands_in_for, outcome, micros| ReplicaReport {
+        let line = |node, fallback_for, outcome, micros| ReplicaReport {
             node,
-            stands_in_for,
+            fallback_for,
             outcome,
             micros,
         };
@@ -270,21 +282,20 @@ mod tests {
             owners_needed,
             durable_needed: 1,
             replicas: vec![
-                line(2, None, Outcome::Durable, 1900),
-                line(31, None, Outcome::Down, 0),
-                line(4, Some(31), Outcome::Durable, 12_340),
+                line(2, None, ReplicaOutcome::Durable, 1900),
+                line(31, None, ReplicaOutcome::Down, 0),
+                line(4, Some(31), ReplicaOutcome::Durable, 12_340),
             ],
             hinted: vec![31],
             unhinted: vec![],
             repaired: vec![],
             trace: None,
-            agreed: None,
+            consensus: None,
         }
     }
 
-    /// With -v each replica has a line with its zone and its role, in columns.
     #[test]
-    fn one_line_per_replica() {
+    fn verbose_receipt_has_one_aligned_line_per_replica() {
         let zones = BTreeMap::from([(2, "east".into()), (4, "west".into())]);
         let lines = replica_lines(&receipt(0), &zones);
         assert_eq!(
@@ -294,18 +305,17 @@ mod tests {
                 "  n2   east  owner             durable   1.9 ms",
                 "  n31  ?     owner             down           -",
                 "  n4   west  fallback for n31  durable  12.3 ms",
-                "  hints kept for n31",
+                "  hints stored for n31",
             ]
         );
     }
 
-    /// The promise says why: who overlaps with whom, or that nobody had to.
     #[test]
-    fn the_promise_and_its_why() {
-        let strict = why(Asked::Read, &receipt(2));
+    fn guarantee_explanation_states_quorum_overlap_and_durability() {
+        let strict = explain_guarantee(RequestClass::Read, &receipt(2));
         assert!(strict.starts_with("2 + 2 > 3"), "{strict}");
-        let eventual = why(Asked::Merge, &receipt(0));
-        assert!(eventual.contains("none of them had to be an owner"), "{eventual}");
+        let eventual = explain_guarantee(RequestClass::Idempotent, &receipt(0));
+        assert!(eventual.contains("none had to come from an owner"), "{eventual}");
         assert!(eventual.contains("only 1 of the 2 acknowledgements had to be fsynced"));
     }
 }

@@ -1,8 +1,8 @@
-//! `atoll repair`: how far the owners of each partition agree, and comparing them now.
+//! `atoll repair`: shows the anti-entropy status and triggers repairs.
 //!
-//! Owners compare what they hold by themselves, all the time. `status` shows how that stands, `run` puts a comparison first
-//! in line and waits for it. A partition has agreed when one of its owners has found itself equal to all others, or has
-//! mended what was not.
+//! Owners compare their data continuously in the background. `status` reports the progress, and
+//! `run` schedules a comparison with top priority and waits for it. A partition is in sync once one
+//! owner has compared itself with all the others and repaired any differences.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,154 +17,165 @@ use serde::Serialize;
 
 use crate::{
     debug::no_such_partition,
-    exit::{Exit, Failed, Result},
-    output::{self, Format, cells, object},
-    receipt::{self, Asked},
-    remains,
+    exit::{CliError, CliResult, Exit},
+    output::{self, OutputFormat, cells, object},
+    receipt::{self, RequestClass},
     request::connect,
+    residual,
 };
 
-/// How far the owners of each partition agree; compare them now.
+/// Show anti-entropy status or run a repair.
 #[derive(Subcommand)]
 pub enum RepairCommand {
-    /// When each partition was last equal on all its owners, and what had to be mended
-    Status(StatusArgs),
-    /// Compare now, before anything else, and wait until it is done
-    Run(RunArgs),
+    /// Show when each partition was last in sync and how many keys were repaired
+    Status(RepairStatusArgs),
+    /// Run anti-entropy now and wait for it to finish
+    Run(RepairRunArgs),
 }
 
-/// What to show.
+/// The arguments of `atoll repair status`.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   atoll repair status
-  atoll repair status --all           also partitions in which nothing was ever mended
+  atoll repair status --all           include partitions that never needed repair
   atoll repair status -o json
 
-Counts are since each node's start. Exits 5 if a node does not answer. It needs an operator's certificate, which
-the profile of a testnet has.")]
-pub struct StatusArgs {
-    /// All partitions, also those that are equal and always were
+Counts are since the start of each node. Exits with 5 if a node is unreachable. Requires an operator
+certificate, which testnet profiles include.")]
+pub struct RepairStatusArgs {
+    /// Also list partitions that are in sync and never needed repair
     #[arg(long)]
     all: bool,
 }
 
-/// What to compare.
+/// The arguments of `atoll repair run`.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  atoll repair run                    all partitions, on all nodes
-  atoll repair run 307                one; `atoll ring lookup KEY` tells a key's partition
-  atoll repair run 307 --accept-loss  ends the error `every copy of this key is damaged`
-  atoll repair run --accept-loss      after a restore of all nodes: strong keys answer again
+  atoll repair run                    repair all partitions on all nodes
+  atoll repair run 307                repair one partition (see `atoll ring lookup KEY`)
+  atoll repair run 307 --accept-loss  make keys readable again whose replicas are all corrupt
+  atoll repair run --accept-loss      make strong keys available after restoring all nodes
 
-Nobody has to run this: every partition is compared about every ten seconds anyway. Exits 5 if some could not be
-compared with all their owners. It needs an operator's certificate, which the profile of a testnet has.")]
-pub struct RunArgs {
-    /// Which partition, a number from 0 [default: all]
+Running a repair is optional: every partition is compared automatically about every ten seconds.
+Exits with 5 if some partitions could not be compared on all their owners. Requires an operator
+certificate, which testnet profiles include.")]
+pub struct RepairRunArgs {
+    /// Partition number, starting at 0 [default: all partitions]
     partition: Option<u32>,
 
-    /// Take what is left for the whole truth: of keys whose every copy was damaged, and of strong keys of which too many owners have lost
-    /// their disks to know what was agreed on. They answer again, and what the lost copies alone held is lost for good. Restarted nodes
-    /// with `unverified_start = "wait"` stop waiting for unreachable replicas
+    /// Accept data loss and treat the remaining data as authoritative. Applies to keys whose
+    /// replicas are all corrupt, and to strong keys for which too many owners lost their disks.
+    /// These keys become available again, and data held only by the lost replicas is lost
+    /// permanently. Restarted nodes with `unverified_start = "wait"` stop waiting for unreachable
+    /// replicas
     #[arg(long)]
     accept_loss: bool,
 
-    /// How long to wait
+    /// Maximum time to wait for the repair
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
     timeout: Duration,
 }
 
-/// How long one node may take to answer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// The timeout of a request to a node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often progress is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The interval between progress requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Serialize)]
 struct PartitionDocument {
     partition: u16,
     owners: Vec<String>,
-    /// Milliseconds since it was equal on all owners; none = not since the start.
+    /// Milliseconds since all owners were last in sync, or `None` if they have not been since
+    /// startup.
     agreed_ms_ago: Option<u64>,
     keys_repaired: u64,
     bytes: u64,
     backlog: u64,
-    /// Owners whose answers do not count here.
-    in_doubt: Vec<String>,
+    /// The owners whose data for this partition is unverified.
+    unverified: Vec<String>,
 }
 
 /// Runs the command.
-pub async fn run(command: RepairCommand, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(
+    command: RepairCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     let client = connect(cluster).await?;
-    let done = match command {
+    let result = match command {
         RepairCommand::Status(args) => status(&client, &args, format).await,
         RepairCommand::Run(args) => run_now(&client, &args, format).await,
     };
     client.close().await;
-    done
+    result
 }
 
-async fn status(client: &Client, args: &StatusArgs, format: Format) -> Result<()> {
+async fn status(client: &Client, args: &RepairStatusArgs, format: OutputFormat) -> CliResult<()> {
     let view = client.view();
     let nodes: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
-    let report = Report::ask(client, &nodes).await?;
+    let report = RepairSnapshot::fetch(client, &nodes).await?;
     let all: Vec<Partition> = view.partitions().all().collect();
     let lag = report.lag_ms(&all);
     let documents: Vec<PartitionDocument> =
         all.iter().map(|partition| report.document(&view, *partition)).collect();
-    let sum = |of: fn(&PartitionDocument) -> u64| documents.iter().map(of).sum::<u64>();
+    let sum = |extract: fn(&PartitionDocument) -> u64| documents.iter().map(extract).sum::<u64>();
     let (keys, bytes, backlog) =
-        (sum(|one| one.keys_repaired), sum(|one| one.bytes), sum(|one| one.backlog));
-    let silent = report.silent_names();
-    let answering: Vec<NodeId> = report.of_nodes.keys().copied().collect();
-    let collection_waits = remains::longest_wait(client, &answering).await;
+        (sum(|entry| entry.keys_repaired), sum(|entry| entry.bytes), sum(|entry| entry.backlog));
+    let unreachable = report.unreachable_messages();
+    let responding: Vec<NodeId> = report.by_node.keys().copied().collect();
+    let gc_warning = residual::gc_delay_warning(client, &responding).await;
     let document = object! {
         schema: "atoll.repair/v1",
         cluster: view.cluster().to_string(),
-        // every partition was equal on all its owners within this time; null = some were not since their nodes' start
+        // every partition was in sync within this time; null if some have not been since startup
         lag_ms: lag,
         keys_repaired: keys,
         bytes,
         backlog,
-        silent: &silent,
-        ?collection_waits: collection_waits.as_ref(),
+        unreachable: &unreachable,
+        ?gc_warning: gc_warning.as_ref(),
         partitions: &documents,
     };
-    let is_shown =
-        |one: &&PartitionDocument| args.all || format == Format::Plain || !one.is_unremarkable();
-    let (shown, others): (Vec<_>, Vec<_>) = documents.iter().partition(is_shown);
-    let (doubted, equal): (Vec<_>, Vec<_>) = others.into_iter().partition(|one| one.is_doubted());
-    let mut beneath = Vec::new();
+    let is_shown = |entry: &&PartitionDocument| {
+        args.all || format == OutputFormat::Plain || !entry.is_healthy()
+    };
+    let (listed, others): (Vec<_>, Vec<_>) = documents.iter().partition(is_shown);
+    let (unverified_partitions, equal): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|entry| entry.is_unverified());
+    let mut footer = Vec::new();
     if !equal.is_empty() {
-        beneath.push(format!("{} partitions are equal on all owners and always were", equal.len()));
+        footer.push(format!("{} partitions are in sync and never needed repair", equal.len()));
     }
-    if !doubted.is_empty() {
-        let doubters: BTreeSet<&str> =
-            documents.iter().flat_map(|one| &one.in_doubt).map(String::as_str).collect();
-        let doubters = doubters.into_iter().collect::<Vec<_>>().join(" and ");
-        beneath.push(format!(
-            "{} partitions more are in doubt on {doubters} (atoll status says why, --all lists them)",
-            doubted.len()
+    if !unverified_partitions.is_empty() {
+        let recovering_nodes: BTreeSet<&str> =
+            documents.iter().flat_map(|entry| &entry.unverified).map(String::as_str).collect();
+        let recovering_nodes = recovering_nodes.into_iter().collect::<Vec<_>>().join(" and ");
+        footer.push(format!(
+            "{} more partitions are unverified on {recovering_nodes} (see `atoll status`; \
+                 list them with --all)",
+            unverified_partitions.len()
         ));
     }
-    beneath.push(in_one_line(lag, keys, backlog));
-    beneath.extend(collection_waits.clone());
-    let beneath = beneath.join("\n");
-    if format == Format::Table && shown.is_empty() {
-        println!("{beneath}");
+    footer.push(summary_line(lag, keys, backlog));
+    footer.extend(gc_warning.clone());
+    let footer = footer.join("\n");
+    if format == OutputFormat::Table && listed.is_empty() {
+        println!("{footer}");
     } else {
         let headings =
-            ["PARTITION", "OWNERS", "AGREED", "REPAIRED", "BYTES", "BACKLOG", "IN DOUBT"];
-        output::table(format, &document, &headings, shown.into_iter().map(row), &beneath);
+            ["PARTITION", "OWNERS", "LAST IN SYNC", "REPAIRED", "BYTES", "BACKLOG", "UNVERIFIED"];
+        output::table(format, &document, &headings, listed.into_iter().map(row), &footer);
     }
-    if format == Format::Table {
-        silent.iter().for_each(output::warn);
+    if format == OutputFormat::Table {
+        unreachable.iter().for_each(output::warn);
     }
-    if silent.is_empty() { Ok(()) } else { Err(Failed::silent(Exit::Degraded)) }
+    if unreachable.is_empty() { Ok(()) } else { Err(CliError::silent(Exit::Degraded)) }
 }
 
-async fn run_now(client: &Client, args: &RunArgs, format: Format) -> Result<()> {
+async fn run_now(client: &Client, args: &RepairRunArgs, format: OutputFormat) -> CliResult<()> {
     let view = client.view();
     let count = view.partitions().count();
     let only = match args.partition.map(u16::try_from) {
@@ -172,7 +183,7 @@ async fn run_now(client: &Client, args: &RunArgs, format: Format) -> Result<()> 
         Some(Ok(number)) if u32::from(number) < count => Some(Partition(number)),
         Some(_) => return Err(no_such_partition(args.partition.unwrap_or_default(), count)),
     };
-    let wanted: Vec<Partition> = match only {
+    let selected: Vec<Partition> = match only {
         Some(partition) => vec![partition],
         None => view.partitions().all().collect(),
     };
@@ -180,126 +191,134 @@ async fn run_now(client: &Client, args: &RunArgs, format: Format) -> Result<()> 
         Some(partition) => view.owners(partition).all(),
         None => view.members().iter().map(|member| member.id).collect(),
     };
-    let before = Report::ask(client, &nodes).await?;
-    let began = Instant::now();
-    for node in before.of_nodes.keys() {
-        let started =
-            client.repair_run(*node, only.map(|one| one.0), args.accept_loss, ANSWER_LIMIT).await;
-        started.map_err(|error| refused(&error))?;
+    let before = RepairSnapshot::fetch(client, &nodes).await?;
+    let started_at = Instant::now();
+    for node in before.by_node.keys() {
+        let started = client
+            .repair_run(*node, only.map(|entry| entry.0), args.accept_loss, NODE_TIMEOUT)
+            .await;
+        started.map_err(|error| repair_error(&error))?;
     }
-    let is_owned_by_silent = |partition: &Partition| {
+    let has_unreachable_owner = |partition: &Partition| {
         let owners = view.owners(*partition).all();
-        owners.iter().any(|owner| before.silent.contains_key(owner))
+        owners.iter().any(|owner| before.unreachable.contains_key(owner))
     };
     let possible: Vec<Partition> =
-        wanted.iter().copied().filter(|partition| !is_owned_by_silent(partition)).collect();
-    let mut progress = Progress { shown: false };
+        selected.iter().copied().filter(|partition| !has_unreachable_owner(partition)).collect();
+    let mut progress = RepairProgress { is_drawn: false };
     let (compared, repaired) = loop {
-        let asked_at = began.elapsed();
-        let report = Report::ask(client, &nodes).await?;
-        let since = u64::try_from(asked_at.as_millis()).unwrap_or(u64::MAX);
-        let done = |partition: &&Partition| {
+        let polled_at = started_at.elapsed();
+        let report = RepairSnapshot::fetch(client, &nodes).await?;
+        let since = u64::try_from(polled_at.as_millis()).unwrap_or(u64::MAX);
+        let is_compared = |partition: &&Partition| {
             report.agreed_ms_ago(**partition).is_some_and(|ms| ms <= since)
         };
-        let compared = possible.iter().filter(done).count();
-        let repaired = report.keys_repaired(&wanted).saturating_sub(before.keys_repaired(&wanted));
+        let compared = possible.iter().filter(is_compared).count();
+        let repaired =
+            report.keys_repaired(&selected).saturating_sub(before.keys_repaired(&selected));
         progress.show(compared, possible.len(), repaired);
-        if compared == possible.len() || began.elapsed() >= args.timeout {
+        if compared == possible.len() || started_at.elapsed() >= args.timeout {
             break (compared, repaired);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     progress.end();
-    let elapsed = began.elapsed();
+    let elapsed = started_at.elapsed();
     let document = object! {
         schema: "atoll.repair-run/v1",
-        partitions: wanted.len(),
+        partitions: selected.len(),
         compared,
         keys_repaired: repaired,
         elapsed_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
-        silent: before.silent_names(),
+        unreachable: before.unreachable_messages(),
     };
-    let said = format!(
-        "compared {compared} of {} partitions in {:.1} s; {repaired} keys mended",
-        wanted.len(),
+    let summary = format!(
+        "compared {compared} of {} partitions in {:.1} s; {repaired} keys repaired",
+        selected.len(),
         elapsed.as_secs_f64()
     );
-    output::answer(format, &document, &said, &said);
-    if compared == wanted.len() {
+    output::print_result(format, &document, &summary, &summary);
+    if compared == selected.len() {
         return Ok(());
     }
-    let left = wanted.len() - compared;
-    let why = match before.silent.is_empty() {
+    let remaining = selected.len() - compared;
+    let reason = match before.unreachable.is_empty() {
         true => format!("within {}", humantime::format_duration(args.timeout)),
-        false => format!("with all their owners: {}", before.silent_names().join("; ")),
+        false => format!("with all their owners: {}", before.unreachable_messages().join("; ")),
     };
-    let what = format!("{left} partitions could not be compared {why}");
-    Err(Failed::new(Exit::Degraded, what)
-        .hint("atoll status tells who is down or in doubt; then run it again"))
+    let message = format!("{remaining} partitions could not be compared {reason}");
+    Err(CliError::new(Exit::Degraded, message)
+        .hint("run `atoll status` to see which nodes are down or recovering, then retry"))
 }
 
-/// What the nodes say of repair.
-struct Report {
-    of_nodes: BTreeMap<NodeId, BTreeMap<u16, PartitionRepair>>,
-    /// Who did not answer, and why.
-    silent: BTreeMap<NodeId, String>,
+/// The repair status reported by each node.
+struct RepairSnapshot {
+    by_node: BTreeMap<NodeId, BTreeMap<u16, PartitionRepair>>,
+    /// The nodes that did not respond, with the error.
+    unreachable: BTreeMap<NodeId, String>,
 }
 
-impl Report {
-    async fn ask(client: &Client, nodes: &[NodeId]) -> Result<Report> {
-        let mut report = Report { of_nodes: BTreeMap::new(), silent: BTreeMap::new() };
+impl RepairSnapshot {
+    async fn fetch(client: &Client, nodes: &[NodeId]) -> CliResult<RepairSnapshot> {
+        let mut report = RepairSnapshot { by_node: BTreeMap::new(), unreachable: BTreeMap::new() };
         for node in nodes {
-            match client.repair_status(*node, ANSWER_LIMIT).await {
+            match client.repair_status(*node, NODE_TIMEOUT).await {
                 Ok(lines) => {
                     let lines = lines.into_iter().map(|line| (line.partition, line));
-                    report.of_nodes.insert(*node, lines.collect());
+                    report.by_node.insert(*node, lines.collect());
                 }
                 Err(RequestError::Failed(failure)) if failure.code == ErrorCode::NotPermitted => {
-                    return Err(refused(&RequestError::Failed(failure)));
+                    return Err(repair_error(&RequestError::Failed(failure)));
                 }
-                Err(error) => drop(report.silent.insert(*node, error.to_string())),
+                Err(error) => drop(report.unreachable.insert(*node, error.to_string())),
             }
         }
-        if report.of_nodes.is_empty() {
-            let what = format!("no node answered: {}", report.silent_names().join("; "));
-            return Err(Failed::new(Exit::CannotConnect, what).hint("atoll status"));
+        if report.by_node.is_empty() {
+            let message =
+                format!("no node responded: {}", report.unreachable_messages().join("; "));
+            return Err(CliError::new(Exit::CannotConnect, message).hint("atoll status"));
         }
         Ok(report)
     }
 
     fn lines(&self, partition: Partition) -> impl Iterator<Item = (NodeId, &PartitionRepair)> {
-        self.of_nodes
+        self.by_node
             .iter()
             .filter_map(move |(node, lines)| lines.get(&partition.0).map(|line| (*node, line)))
     }
 
-    /// Since when one owner has known all others to be equal to it.
+    /// Returns the time since an owner last found all other owners in sync with it.
     fn agreed_ms_ago(&self, partition: Partition) -> Option<u64> {
-        let least = self.lines(partition).map(|(_, line)| line.agreed_ms_ago).min();
-        least.filter(|ms| *ms != u64::MAX)
+        let min = self.lines(partition).map(|(_, line)| line.in_sync_ms_ago).min();
+        min.filter(|ms| *ms != u64::MAX)
     }
 
-    /// The same for the partition for which it is longest ago.
+    /// Returns the longest time since any of `partitions` was in sync.
     fn lag_ms(&self, partitions: &[Partition]) -> Option<u64> {
         let each = partitions.iter().map(|partition| self.agreed_ms_ago(*partition));
         each.collect::<Option<Vec<u64>>>()?.into_iter().max()
     }
 
     fn keys_repaired(&self, partitions: &[Partition]) -> u64 {
-        let of = |partition: &Partition| {
+        let extract = |partition: &Partition| {
             self.lines(*partition).map(|(_, line)| line.keys_repaired).sum::<u64>()
         };
-        partitions.iter().map(of).sum()
+        partitions.iter().map(extract).sum()
     }
 
-    fn silent_names(&self) -> Vec<String> {
-        self.silent.iter().map(|(node, why)| format!("{node} does not answer ({why})")).collect()
+    fn unreachable_messages(&self) -> Vec<String> {
+        self.unreachable
+            .iter()
+            .map(|(node, reason)| format!("{node} is unreachable ({reason})"))
+            .collect()
     }
 
     fn document(&self, view: &View, partition: Partition) -> PartitionDocument {
         let lines: Vec<(NodeId, &PartitionRepair)> = self.lines(partition).collect();
-        let sum = |of: fn(&PartitionRepair) -> u64| lines.iter().map(|(_, line)| of(line)).sum();
-        let doubting = lines.iter().filter(|(_, line)| line.in_doubt);
+        let sum = |extract: fn(&PartitionRepair) -> u64| {
+            lines.iter().map(|(_, line)| extract(line)).sum()
+        };
+        let recovering = lines.iter().filter(|(_, line)| line.unverified);
         PartitionDocument {
             partition: partition.0,
             owners: view.owners(partition).all().iter().map(NodeId::to_string).collect(),
@@ -307,80 +326,81 @@ impl Report {
             keys_repaired: sum(|line| line.keys_repaired),
             bytes: sum(|line| line.bytes),
             backlog: sum(|line| u64::from(line.backlog)),
-            in_doubt: doubting.map(|(node, _)| node.to_string()).collect(),
+            unverified: recovering.map(|(node, _)| node.to_string()).collect(),
         }
     }
 }
 
 impl PartitionDocument {
-    /// Nothing was ever mended here, and the owners have agreed lately, or cannot while one of them is in doubt.
-    fn is_unremarkable(&self) -> bool {
-        const LATELY_MS: u64 = 12_000;
-        let agreed_lately = self.agreed_ms_ago.is_some_and(|ms| ms <= LATELY_MS);
-        self.keys_repaired == 0 && self.backlog == 0 && (agreed_lately || self.is_doubted())
+    /// Returns true if the partition never needed repair, and was recently in sync or is waiting
+    /// for an unverified owner.
+    fn is_healthy(&self) -> bool {
+        const RECENT_MS: u64 = 12_000;
+        let is_recently_synced = self.agreed_ms_ago.is_some_and(|ms| ms <= RECENT_MS);
+        self.keys_repaired == 0 && self.backlog == 0 && (is_recently_synced || self.is_unverified())
     }
 
-    /// An owner's answers do not count here.
-    fn is_doubted(&self) -> bool {
-        !self.in_doubt.is_empty()
+    /// Returns true if an owner's data for this partition is unverified.
+    fn is_unverified(&self) -> bool {
+        !self.unverified.is_empty()
     }
 }
 
-fn row(one: &PartitionDocument) -> Vec<String> {
+fn row(entry: &PartitionDocument) -> Vec<String> {
     cells![
-        one.partition,
-        one.owners.join(","),
-        one.agreed_ms_ago.map_or("not yet".into(), |ms| format!("{} ago", seconds(ms))),
-        one.keys_repaired,
-        one.bytes,
-        one.backlog,
-        one.in_doubt.join(","),
+        entry.partition,
+        entry.owners.join(","),
+        entry.agreed_ms_ago.map_or("not yet".into(), |ms| format!("{} ago", seconds(ms))),
+        entry.keys_repaired,
+        entry.bytes,
+        entry.backlog,
+        entry.unverified.join(","),
     ]
 }
 
-fn in_one_line(lag_ms: Option<u64>, keys_repaired: u64, backlog: u64) -> String {
+fn summary_line(lag_ms: Option<u64>, keys_repaired: u64, backlog: u64) -> String {
     let lag = match lag_ms {
         Some(ms) => format!("every partition compared within {}", seconds(ms)),
-        None => "not every partition was compared with all its owners yet".into(),
+        None => "some partitions have not been compared on all their owners yet".into(),
     };
-    let waiting = if backlog > 0 { format!(", {backlog} waiting") } else { String::new() };
-    format!("{lag}; {keys_repaired} keys mended since the nodes started{waiting}")
+    let waiting = if backlog > 0 { format!(", {backlog} pending") } else { String::new() };
+    format!("{lag}; {keys_repaired} keys repaired since the nodes started{waiting}")
 }
 
-/// Full seconds, rounded up: what is promised holds.
+/// Formats whole seconds, rounded up so that the reported bound holds.
 fn seconds(ms: u64) -> String {
     format!("{} s", ms.div_ceil(1000))
 }
 
-/// A refusal of a node, in words that say what is needed.
-fn refused(error: &RequestError) -> Failed {
+/// Converts the error of a repair request.
+fn repair_error(error: &RequestError) -> CliError {
     match error {
         RequestError::Failed(failure) if failure.code == ErrorCode::NotPermitted => {
-            Failed::refused(
-                "repair is an operator's business, and this certificate is none of an operator",
-            )
-            .hint("atoll cluster client-cert DIR --name NAME --role operator")
+            CliError::refused("repair requires an operator certificate")
+                .hint("atoll cluster client-cert DIR --name NAME --role operator")
         }
-        _ => receipt::failure(Asked::Read, error),
+        _ => receipt::failure(RequestClass::Read, error),
     }
 }
 
-/// A line that is drawn over itself, if somebody looks.
-struct Progress {
-    shown: bool,
+/// A progress line that is shown only on a terminal.
+struct RepairProgress {
+    is_drawn: bool,
 }
 
-impl Progress {
-    fn show(&mut self, compared: usize, of: usize, repaired: u64) {
+impl RepairProgress {
+    fn show(&mut self, compared: usize, total: usize, repaired: u64) {
         if std::io::stderr().is_terminal() {
-            self.shown = true;
-            eprint!("\r\x1b[2Kcompared {compared} of {of} partitions, {repaired} keys mended ");
-            let _ = std::io::stderr().flush(); // nobody is hurt if it is not seen
+            self.is_drawn = true;
+            eprint!(
+                "\r\x1b[2Kcompared {compared} of {total} partitions, {repaired} keys repaired "
+            );
+            let _ = std::io::stderr().flush(); // best effort
         }
     }
 
     fn end(&self) {
-        if self.shown {
+        if self.is_drawn {
             eprint!("\r\x1b[2K");
         }
     }

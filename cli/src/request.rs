@@ -1,4 +1,4 @@
-//! Which cluster is meant, and what is chosen for one request.
+//! Cluster selection and the options shared by data commands.
 
 use std::{
     env,
@@ -7,58 +7,63 @@ use std::{
 };
 
 use atoll_client::{
-    Client, ConnectError, Level, NodeId, Obstacle, Options, Profile, QuorumRequest,
+    Client, ConnectCause, ConnectError, ConsistencyLevel, NodeId, Options, Profile, QuorumRequest,
 };
-use atoll_output::choices::parse_operation;
-use atoll_pki::{FileError, home::HomeError};
+use atoll_output::options::parse_operation;
+use atoll_pki::{FileError, state_dir::StateDirError};
 use atoll_ring::Quorum;
 use clap::Args;
 
 use crate::{
-    ending::Ending,
-    exit::{Exit, Failed, Result},
-    output::Format,
-    receipt::Telling,
+    exit::{CliError, CliResult, Exit},
+    expiry::CertificateExpiry,
+    output::OutputFormat,
+    receipt::OutputOptions,
 };
 
-/// How many must answer. Every command that reads or writes takes these.
+/// The quorum options of every command that reads or writes.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct QuorumFlags {
-    /// Owners taking part, 1 to the bucket's copies [default: all copies]
+    /// Number of owners to use, from 1 to the bucket's replication factor [default: all]
     #[arg(short, value_name = "N")]
     n: Option<u8>,
 
-    /// Answers a read needs: a number, one, two, three, quorum or all [default: the bucket's, else quorum]
+    /// Responses required for a read: a number, one, two, three, quorum or all [default: the
+    /// bucket's setting, or quorum]
     #[arg(short, value_name = "LEVEL")]
-    r: Option<Level>,
+    r: Option<ConsistencyLevel>,
 
-    /// Acknowledgements a write needs [default: the bucket's, else quorum]
+    /// Acknowledgements required for a write [default: the bucket's setting, or quorum]
     #[arg(short, value_name = "LEVEL")]
-    w: Option<Level>,
+    w: Option<ConsistencyLevel>,
 
-    /// Of the answers, how many must come from owners, not from fallbacks [default: the bucket's, else 0]
+    /// Read responses that must come from owners rather than fallbacks [default: the bucket's
+    /// setting, or 0]
     #[arg(long, value_name = "LEVEL")]
-    pr: Option<Level>,
+    pr: Option<ConsistencyLevel>,
 
-    /// Of the acknowledgements, how many must come from owners [default: the bucket's, else 0]
+    /// Write acknowledgements that must come from owners rather than fallbacks [default: the
+    /// bucket's setting, or 0]
     #[arg(long, value_name = "LEVEL")]
-    pw: Option<Level>,
+    pw: Option<ConsistencyLevel>,
 
-    /// Of the acknowledgements, how many must be on stable storage [default: the bucket's, else as many as -w]
+    /// Write acknowledgements that must be fsynced [default: the bucket's setting, or the value of
+    /// -w]
     #[arg(long, value_name = "LEVEL")]
-    dw: Option<Level>,
+    dw: Option<ConsistencyLevel>,
 
-    /// Fallbacks may stand in for owners that are out of reach: available, and eventual (the default, if the bucket does not say otherwise)
+    /// Use a sloppy quorum: fallbacks may substitute for unreachable owners (the default unless the
+    /// bucket is strict)
     #[arg(long, overrides_with = "strict")]
     sloppy: bool,
 
-    /// Only owners count: if too few of them can be reached, the request fails
+    /// Use a strict quorum: fail if too few owners are reachable
     #[arg(long)]
     strict: bool,
 }
 
 impl QuorumFlags {
-    /// As it travels; whether it contradicts itself is not checked here.
+    /// Returns the quorum to send with the request, without validating it.
     pub fn request(self) -> QuorumRequest {
         let QuorumFlags { n, r, w, pr, pw, dw, sloppy, strict } = self;
         let sloppy = (sloppy || strict).then_some(sloppy);
@@ -66,52 +71,52 @@ impl QuorumFlags {
     }
 }
 
-/// The choices for one request.
+/// The options of a data request.
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Choices for this request")]
-pub struct Choices {
+#[command(next_help_heading = "Request options")]
+pub struct RequestFlags {
     #[command(flatten)]
     quorum: QuorumFlags,
 
-    /// For the whole request [default: the bucket's, else 1s]
+    /// Request timeout, at most 60s [default: the bucket's setting, or 1s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
 
-    /// The node that shall coordinate, such as n3 [default: an owner of the key]
+    /// Coordinator node, e.g. n3 [default: an owner of the key]
     #[arg(long, value_name = "NODE")]
     via: Option<NodeId>,
 
-    /// The bucket: its name, or NAME@ID for one of several with that name; what is not chosen here is as the bucket has it
+    /// Bucket name, or NAME@ID if several buckets have that name
     #[arg(long, value_name = "NAME", default_value = "default")]
     bucket: String,
 
-    /// A file that holds a session: what it has read and written is seen by whatever it reads next, whoever answers
+    /// Session file; reads reflect all earlier reads and writes that used the same file
     #[arg(long, value_name = "FILE")]
     pub session: Option<PathBuf>,
 
-    /// The number of the operation, 32 hex digits: give a repetition the same, and what was stored twice is shown once, and what
-    /// was counted twice counts once. Another change of the key with this number is refused
+    /// Operation ID for idempotent retries, up to 32 hex digits. Attempts with the same ID take
+    /// effect once; a different write to the key with the same ID is rejected
     #[arg(long, value_name = "HEX", value_parser = parse_operation)]
     operation: Option<u128>,
 
-    /// Say what each replica did, in a line of its own, and why the answer stands for what it does
+    /// Show each replica's response and explain the guarantee achieved
     #[arg(short, long)]
     verbose: bool,
 
-    /// Show each step on each node, in microseconds
+    /// Show a trace of the request on each node, in microseconds
     #[arg(long)]
     trace: bool,
 }
 
-impl Choices {
-    /// As the client takes them.
-    pub fn options(&self) -> Result<Options> {
+impl RequestFlags {
+    /// Validates the flags and converts them into client options.
+    pub fn options(&self) -> CliResult<Options> {
         if self.timeout.is_some_and(|time| time.is_zero() || time > Duration::from_secs(60)) {
-            let what = "--timeout must be above 0 and at most 60s";
-            return Err(Failed::refused(what));
+            let message = "--timeout must be greater than 0 and at most 60s";
+            return Err(CliError::refused(message));
         }
         let quorum = self.quorum.request();
-        Quorum::check(&quorum).map_err(Failed::refused)?;
+        Quorum::check(&quorum).map_err(CliError::refused)?;
         Ok(Options {
             bucket: Some(self.bucket.clone()),
             quorum,
@@ -123,144 +128,155 @@ impl Choices {
         })
     }
 
-    /// How the answer is told.
-    pub fn telling(&self, format: Format, client: &Client) -> Telling {
-        Telling::new(format, self.verbose, &client.view())
+    /// Returns the options for printing the result.
+    pub fn output_options(&self, format: OutputFormat, client: &Client) -> OutputOptions {
+        OutputOptions::new(format, self.verbose, &client.view())
     }
 
-    /// Refuses --session where there is no order in which a session could see things.
-    pub fn without_session(&self) -> Result<()> {
+    /// Rejects `--session` for multi-key commands, whose operations are unordered.
+    pub fn reject_session(&self) -> CliResult<()> {
         match &self.session {
             None => Ok(()),
             Some(_) => {
-                let what =
-                    "a session does one thing after the other; several keys at once have no order";
-                Err(Failed::refused(what).hint("put and get one by one, or leave --session out"))
+                let message = "--session cannot be used with commands that access several keys";
+                Err(CliError::refused(message)
+                    .hint("use put and get for each key, or omit --session"))
             }
         }
     }
 }
 
-impl From<HomeError> for Failed {
-    fn from(error: HomeError) -> Failed {
-        let what = error.to_string();
+impl From<StateDirError> for CliError {
+    fn from(error: StateDirError) -> CliError {
+        let message = error.to_string();
         match error {
-        HomeError::File(error) => error.into(),
-        HomeError::Missing { name, .. } => Failed::refused(what).hint(format!(
-            "mount its disk, then the same again. If the folder was moved: atoll testnet up --name {name} --dir DIR. If it is gone \
-             for good: atoll testnet down {name} --remove"
-        )),
-        HomeError::Nowhere
-        | HomeError::NoneKnown
-        | HomeError::NoneCurrent { .. }
-        | HomeError::Unknown { .. }
-        | HomeError::Removed { .. }
-        | HomeError::BadName { .. }
-        | HomeError::NoFile { .. } => Failed::refused(what),
-    }
-    }
-}
-
-impl From<FileError> for Failed {
-    fn from(error: FileError) -> Failed {
-        Failed::new(Exit::Other, error.to_string())
+            StateDirError::File(error) => error.into(),
+            StateDirError::Missing { name, .. } => CliError::refused(message).hint(format!(
+                "mount its disk and retry. If the directory was moved, run `atoll testnet up \
+                 --name {name} --dir DIR`. If it was deleted, run `atoll testnet down {name} \
+                 --remove`"
+            )),
+            StateDirError::NotConfigured
+            | StateDirError::NoTestnets
+            | StateDirError::NoCurrent { .. }
+            | StateDirError::Unknown { .. }
+            | StateDirError::Removed { .. }
+            | StateDirError::BadName { .. }
+            | StateDirError::NoFile { .. } => CliError::refused(message),
+        }
     }
 }
 
-/// The profile of the cluster that is meant.
-pub fn profile(cluster: Option<&str>) -> Result<Profile> {
-    let path = atoll_pki::home::resolve(cluster)?;
+impl From<FileError> for CliError {
+    fn from(error: FileError) -> CliError {
+        CliError::new(Exit::Other, error.to_string())
+    }
+}
+
+/// Loads the profile of the selected cluster.
+pub fn profile(cluster: Option<&str>) -> CliResult<Profile> {
+    let path = atoll_pki::state_dir::resolve(cluster)?;
     let profile = Profile::load(&path);
-    also_at(profile.map_err(Failed::refused)?)
+    with_env_seeds(profile.map_err(CliError::refused)?)
 }
 
-/// The same profile with the nodes that `ATOLL_SEEDS` names before its own: for one that leads to no node any more. Once a node
-/// was found, the file learns where all of them are.
-pub fn also_at(mut profile: Profile) -> Result<Profile> {
-    let named = env::var("ATOLL_SEEDS").unwrap_or_default();
-    let named = named.split([',', ' ']).filter(|seed| !seed.is_empty()).map(|seed| {
+/// Prepends the addresses in `ATOLL_SEEDS` to the profile's seeds, for profiles whose addresses are
+/// all outdated. The profile file is updated once a node is found.
+pub fn with_env_seeds(mut profile: Profile) -> CliResult<Profile> {
+    let seeds = env::var("ATOLL_SEEDS").unwrap_or_default();
+    let seeds = seeds.split([',', ' ']).filter(|seed| !seed.is_empty()).map(|seed| {
         seed.parse().map_err(|_| {
-            let what = format!("ATOLL_SEEDS: {seed:?} is not IP:PORT, such as 10.0.0.1:7400");
-            Failed::refused(what)
+            let message = format!(
+                "invalid address {seed:?} in ATOLL_SEEDS: expected IP:PORT, e.g. 10.0.0.1:7400"
+            );
+            CliError::refused(message)
         })
     });
-    let named = named.collect::<Result<Vec<_>>>()?;
-    profile.seeds.splice(0..0, named);
+    let seeds = seeds.collect::<CliResult<Vec<_>>>()?;
+    profile.seeds.splice(0..0, seeds);
     Ok(profile)
 }
 
-/// A client of the cluster that is meant.
-pub async fn connect(cluster: Option<&str>) -> Result<Client> {
+/// Connects to the selected cluster.
+pub async fn connect(cluster: Option<&str>) -> CliResult<Client> {
     connect_as(&profile(cluster)?).await
 }
 
-/// A client with this profile.
-pub async fn connect_as(profile: &Profile) -> Result<Client> {
+/// Connects using the given profile.
+pub async fn connect_as(profile: &Profile) -> CliResult<Client> {
     Client::connect(profile).await.map_err(|error| cannot_connect(&error, Some(profile)))
 }
 
-/// Why there is no client, and what to do.
-pub fn cannot_connect(error: &ConnectError, profile: Option<&Profile>) -> Failed {
+/// Converts a connection error, adding a hint for its cause.
+pub fn cannot_connect(error: &ConnectError, profile: Option<&Profile>) -> CliError {
     match error {
         ConnectError::Profile(_)
         | ConnectError::Identity(_)
         | ConnectError::NoSeeds
-        | ConnectError::Socket(_) => Failed::refused(error),
-        ConnectError::Unreachable { obstacle, .. } => {
-            let failed = Failed::new(Exit::CannotConnect, error.to_string());
-            let own = profile.and_then(|profile| Some((profile, Ending::of_profile(profile)?)));
-            match (obstacle, own) {
-                (Obstacle::Clock, _) => {
+        | ConnectError::Socket(_) => CliError::refused(error),
+        ConnectError::Unreachable { cause, .. } => {
+            let failed = CliError::new(Exit::CannotConnect, error.to_string());
+            let certificate = profile
+                .and_then(|profile| Some((profile, CertificateExpiry::from_profile(profile)?)));
+            match (cause, certificate) {
+                (ConnectCause::Clock, _) => {
                     let now = humantime::format_rfc3339_seconds(SystemTime::now());
                     failed.hint(format!(
-                        "the clock of this machine says {now}: set it if that is wrong; if it is right, renew the certificates \
-                         with atoll cluster renew"
+                        "the local clock reads {now}: correct it if it is wrong; otherwise \
+                             renew the certificates with `atoll cluster renew`"
                     ))
                 }
-                (Obstacle::Revocation, _) => failed.hint(
-                    "whoever runs the cluster can give you another certificate: atoll cluster client-cert DIR --name NAME",
+                (ConnectCause::Revoked, _) => failed.hint(
+                    "ask an operator for a new certificate: atoll cluster client-cert DIR \
+                         --name NAME",
                 ),
-                (_, Some((profile, ending))) if ending.is_over() => {
-                    failed.hint(ending.for_caller(profile))
+                (_, Some((profile, expiry))) if expiry.is_expired() => {
+                    failed.hint(expiry.client_warning(profile))
                 }
-                (Obstacle::Version, _) => failed.hint(
-                    "use the same version as the nodes; replace a testnet with `atoll testnet down --remove` and `up`",
+                (ConnectCause::Version, _) => failed.hint(
+                    "use the same version as the nodes; replace a testnet with `atoll \
+                         testnet down --remove` and `up`",
                 ),
-                (Obstacle::Crowd, _) => failed.hint("the nodes run and are busy: the same again"),
-                (Obstacle::Refusal, _) => failed.hint("somebody is there: atoll testnet status"),
-                (Obstacle::Silence, _) => {
-                    failed.hint(format!("is it running? atoll testnet ls\n  {ELSEWHERE}"))
+                (ConnectCause::Busy, _) => failed.hint("the nodes are running but busy; retry"),
+                (ConnectCause::Refused, _) => {
+                    failed.hint("a node rejected the connection; see `atoll testnet status`")
                 }
+                (ConnectCause::NoResponse, _) => failed.hint(format!(
+                    "check that the cluster is running: atoll testnet ls\n  {SEEDS_HINT}"
+                )),
             }
         }
     }
 }
 
-/// What helps if every address that a client knows is out of date.
-pub const ELSEWHERE: &str =
-    "if its nodes are elsewhere by now, name any of them once: ATOLL_SEEDS=IP:PORT atoll …";
+/// The hint for a profile whose addresses may all be outdated.
+pub const SEEDS_HINT: &str =
+    "if the node addresses have changed, pass a current one once: ATOLL_SEEDS=IP:PORT atoll …";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// "Is it running?" is asked only if nobody answers. Once it was asked of nodes that were busy, and of people whose own
-    /// clock was wrong.
+    /// Regression test: the hint to check that the cluster is running was also given for busy nodes
+    /// and for a wrong local clock.
     #[test]
-    fn the_mend_fits_the_obstacle() {
-        let check = |obstacle, word: &str| {
-            let tried = vec![("127.0.0.1:7401".into(), "why".into())];
-            let failed = cannot_connect(&ConnectError::Unreachable { tried, obstacle }, None);
+    fn connection_hint_matches_the_cause() {
+        let check = |cause, expected: &str| {
+            let tried = vec![("127.0.0.1:7401".into(), "reason".into())];
+            let failed = cannot_connect(&ConnectError::Unreachable { tried, cause }, None);
             assert_eq!(failed.exit, Exit::CannotConnect);
-            let hint = failed.hint.expect("there is always something to do");
-            assert!(hint.contains(word), "{obstacle:?}: {hint}");
-            assert_eq!(hint.contains("is it running?"), obstacle == Obstacle::Silence);
+            let hint = failed.hint.expect("every cause has a hint");
+            assert!(hint.contains(expected), "{cause:?}: {hint}");
+            assert_eq!(
+                hint.contains("check that the cluster is running"),
+                cause == ConnectCause::NoResponse
+            );
         };
-        check(Obstacle::Silence, "atoll testnet ls");
-        check(Obstacle::Refusal, "somebody is there");
-        check(Obstacle::Version, "same version");
-        check(Obstacle::Crowd, "busy");
-        check(Obstacle::Clock, "the clock of this machine says 20");
-        check(Obstacle::Revocation, "another certificate");
+        check(ConnectCause::NoResponse, "atoll testnet ls");
+        check(ConnectCause::Refused, "rejected the connection");
+        check(ConnectCause::Version, "same version");
+        check(ConnectCause::Busy, "busy");
+        check(ConnectCause::Clock, "the local clock reads 20");
+        check(ConnectCause::Revoked, "new certificate");
     }
 }

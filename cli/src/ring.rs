@@ -1,7 +1,7 @@
-//! `atoll ring`: who owns what, what moves, and changes in two steps.
+//! `atoll ring`: partition ownership and data movement.
 //!
-//! [`plan`] writes a plan and commits it later, `moves` shows how far a change is and stops it, `history` what the ring
-//! has gone through.
+//! [`plan`] writes a plan file and commits it later, `moves` shows and cancels data movement, and
+//! `history` lists past topology changes.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use atoll_ring::{Member, NodeId, Partition, Token, View};
 use clap::Subcommand;
 
 use crate::{
-    exit::Result,
-    failure::unanswered,
-    name::Name,
-    output::{self, Format, cells, object},
+    exit::CliResult,
+    failure::read_error,
+    name::ByteName,
+    output::{self, OutputFormat, cells, object},
     request::connect,
 };
 
@@ -22,38 +22,42 @@ mod history;
 mod moves;
 pub mod plan;
 
-/// Who owns what, what moves, and plans for changing it.
+/// Show partition ownership and manage data movement.
 #[derive(Subcommand)]
 pub enum RingCommand {
-    /// The members and how much each owns
+    /// Show the members and their share of the partitions
     Show,
-    /// The owners of a key, in order, and who would stand in for them
+    /// Show the partition, owners and fallbacks of a key
     #[command(after_help = "\
 Examples:
   atoll ring lookup cart:7
-  atoll ring lookup cart:7 --bucket carts      its first N owners")]
+  atoll ring lookup cart:7 --bucket carts      use the bucket's replication factor")]
     Lookup {
-        /// The key
-        key: Name,
+        /// Key to look up
+        key: ByteName,
 
-        /// The bucket: its name, or NAME@ID
+        /// Bucket name, or NAME@ID
         #[arg(long, value_name = "NAME", default_value = "default")]
         bucket: String,
     },
-    /// Commit a plan saved with `atoll cluster ... --dry-run`; refused if the ring has changed since
+    /// Commit a plan saved with `atoll cluster ... --dry-run`
     Commit(plan::CommitArgs),
-    /// What moves now, and who holds it up
+    /// Show the progress of partition moves
     Moves(moves::MovesArgs),
-    /// Stop what moves: what has not arrived stays where it is
+    /// Cancel the remaining partition moves
     Cancel(moves::CancelArgs),
-    /// What the ring has gone through, epoch by epoch
+    /// List past topology changes by epoch
     History(history::HistoryArgs),
 }
 
 /// Runs the command.
-pub async fn run(command: RingCommand, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(
+    command: RingCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     match command {
-        RingCommand::Show => show(&*view_now(cluster).await?, format),
+        RingCommand::Show => show(&*current_view(cluster).await?, format),
         RingCommand::Lookup { key, bucket } => lookup(cluster, key, &bucket, format).await?,
         RingCommand::Commit(args) => plan::commit(args, cluster, format).await?,
         RingCommand::Moves(args) => moves::run(&args, cluster, format).await?,
@@ -63,63 +67,68 @@ pub async fn run(command: RingCommand, cluster: Option<&str>, format: Format) ->
     Ok(())
 }
 
-async fn view_now(cluster: Option<&str>) -> Result<Arc<View>> {
+async fn current_view(cluster: Option<&str>) -> CliResult<Arc<View>> {
     let client = connect(cluster).await?;
     let view = client.view();
     client.close().await;
     Ok(view)
 }
 
-fn show(view: &View, format: Format) {
+fn show(view: &View, format: OutputFormat) {
     ring::warnings(view).iter().for_each(output::warn);
     let shares = ring::shares(view);
     let rows = shares.iter().map(|share| {
         let Member { id, address, zone, weight, .. } = share.member;
-        let part = format!("{:.1} %", share.part * 100.0);
-        cells![id, address, zone, weight, share.partitions, part, share.first_of]
+        let percentage = format!("{:.1} %", share.fraction * 100.0);
+        cells![id, address, zone, weight, share.partitions, percentage, share.primary_partitions]
     });
-    let headings = ["NODE", "ADDRESS", "ZONE", "WEIGHT", "PARTITIONS", "SHARE", "FIRST OF"];
-    let beneath = format!(
-        "\n{} partitions with {} copies each, epoch {}, cluster {}",
+    let headings = ["NODE", "ADDRESS", "ZONE", "WEIGHT", "PARTITIONS", "SHARE", "PRIMARY"];
+    let footer = format!(
+        "\n{} partitions with {} replicas each, epoch {}, cluster {}",
         view.partitions().count(),
         view.replicas(),
         view.epoch().0,
         view.cluster()
     );
-    output::table(format, &ring::document(view), &headings, rows, &beneath);
+    output::table(format, &ring::document(view), &headings, rows, &footer);
 }
 
-/// Where a key lies.
-pub struct Owners {
-    /// The view it was looked up in.
+/// The placement of a key on the ring.
+pub struct KeyPlacement {
+    /// The view used for the lookup.
     pub view: Arc<View>,
-    /// Its token.
+    /// The key's ring token.
     pub token: Token,
-    /// Its partition.
+    /// The key's partition.
     pub partition: Partition,
-    /// Its owners, in order.
+    /// The owners, in preference order.
     pub owners: Vec<NodeId>,
 }
 
-/// Looks up a key of a bucket in the view that the client has.
+/// Looks up a key in the client's current view.
 ///
 /// # Errors
-/// There is no such bucket, or nobody says.
-pub async fn owners(client: &Client, key: &Name, bucket: &str) -> Result<Owners> {
+/// Fails if the bucket does not exist or no node responds.
+pub async fn owners(client: &Client, key: &ByteName, bucket: &str) -> CliResult<KeyPlacement> {
     let found = client.bucket_named(bucket).await;
-    let (id, definition) = found.map_err(unanswered)?;
+    let (id, definition) = found.map_err(read_error)?;
     let view = client.view();
-    let token = Token::of(&id.0, key.as_bytes());
+    let token = Token::for_key(&id.0, key.as_bytes());
     let partition = view.partition(token);
     let owners = view.owners(partition).first(definition.n).all();
-    Ok(Owners { view, token, partition, owners })
+    Ok(KeyPlacement { view, token, partition, owners })
 }
 
-async fn lookup(cluster: Option<&str>, key: Name, bucket: &str, format: Format) -> Result<()> {
+async fn lookup(
+    cluster: Option<&str>,
+    key: ByteName,
+    bucket: &str,
+    format: OutputFormat,
+) -> CliResult<()> {
     let client = connect(cluster).await?;
     let found = owners(&client, &key, bucket).await;
     client.close().await;
-    let Owners { view, token, partition, owners } = found?;
+    let KeyPlacement { view, token, partition, owners } = found?;
     let names = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
     let fallbacks: Vec<NodeId> =
         view.preference(partition).filter(|node| !owners.contains(node)).collect();
@@ -134,7 +143,7 @@ async fn lookup(cluster: Option<&str>, key: Name, bucket: &str, format: Format) 
         owners: &owners,
         fallbacks: &fallbacks,
     };
-    let said = format!(
+    let summary = format!(
         "\
 key        {key}
 token      {token}
@@ -144,6 +153,6 @@ fallbacks  {}",
         owners.join(", "),
         fallbacks.join(", ")
     );
-    output::answer(format, &document, owners.join("\t"), said);
+    output::print_result(format, &document, owners.join("\t"), summary);
     Ok(())
 }

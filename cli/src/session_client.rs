@@ -1,4 +1,4 @@
-//! Who asks: a client with the choices of one command, alone or as a session that lies in a file.
+//! A client that applies the request options of one command, including an optional session file.
 
 use std::{
     path::{Path, PathBuf},
@@ -6,38 +6,38 @@ use std::{
 };
 
 use atoll_client::{
-    Client, ContextToken, Effect, ErrorCode, Operation, Options, ReadReply, RequestError, Session,
-    SessionFileError, TIMEOUT, WriteReply,
+    Client, ContextToken, ErrorCode, Operation, Options, ReadReply, RequestError, Session,
+    SessionFileError, TIMEOUT, WriteEffect, WriteReply,
 };
 
 use crate::{
-    exit::Result,
-    failure::unanswered,
-    name::Name,
-    output::{self, Format},
-    receipt::{self, Asked, Telling},
-    request::{Choices, connect},
+    exit::CliResult,
+    failure::read_error,
+    name::ByteName,
+    output::{self, OutputFormat},
+    receipt::{self, OutputOptions, RequestClass},
+    request::{RequestFlags, connect},
 };
 
-/// A client with the choices of one command.
+/// A client with the request options of one command.
 pub struct SessionClient {
     pub client: Client,
     pub options: Options,
     session: Option<PathBuf>,
-    choices: Choices,
+    request_flags: RequestFlags,
 }
 
 impl SessionClient {
-    /// Connects to the cluster that is meant.
-    pub async fn connect(choices: &Choices, cluster: Option<&str>) -> Result<Self> {
-        let options = choices.options()?;
-        let (session, choices) = (choices.session.clone(), choices.clone());
-        Ok(SessionClient { client: connect(cluster).await?, options, session, choices })
+    /// Connects to the selected cluster.
+    pub async fn connect(request_flags: &RequestFlags, cluster: Option<&str>) -> CliResult<Self> {
+        let options = request_flags.options()?;
+        let (session, request_flags) = (request_flags.session.clone(), request_flags.clone());
+        Ok(SessionClient { client: connect(cluster).await?, options, session, request_flags })
     }
 
-    /// How the answers are told.
-    pub fn telling(&self, format: Format) -> Telling {
-        self.choices.telling(format, &self.client)
+    /// Returns the options for printing the result.
+    pub fn output_options(&self, format: OutputFormat) -> OutputOptions {
+        self.request_flags.output_options(format, &self.client)
     }
 
     /// Reads with these options instead of the command's.
@@ -45,52 +45,55 @@ impl SessionClient {
         &self,
         key: &[u8],
         options: &Options,
-    ) -> Result<ReadReply, RequestError> {
+    ) -> CliResult<ReadReply, RequestError> {
         if options.token != 0 {
             let read = async || self.client.read_under_lock(key, options).await;
-            return self.until_taken_on(read).await;
+            return self.retry_while_overloaded(read).await;
         }
         let Some(path) = &self.session else {
-            return self.until_taken_on(async || self.client.read(key, options).await).await;
+            return self
+                .retry_while_overloaded(async || self.client.read(key, options).await)
+                .await;
         };
-        let mut session = self.session_in(path).await?;
+        let mut session = self.open_session(path).await?;
         let read = session.read(key, options).await;
-        say_if_unsaved(&session);
+        warn_if_unsaved(&session);
         read
     }
 
-    /// Whether the command speaks of a strong bucket.
-    pub async fn is_strong(&self) -> Result<bool> {
-        self.client.is_strong(&self.options).await.map_err(unanswered)
+    /// Returns true if the command's bucket is strong.
+    pub async fn is_strong(&self) -> CliResult<bool> {
+        self.client.is_strong(&self.options).await.map_err(read_error)
     }
 
-    /// Reads what there is under a key.
-    pub async fn read(&self, key: &Name) -> Result<ReadReply> {
+    /// Reads a key.
+    pub async fn read(&self, key: &ByteName) -> CliResult<ReadReply> {
         let read = self.try_read_with(key.as_bytes(), &self.options).await;
         match read {
             Ok(read) => Ok(read),
-            Err(error) => Err(receipt::failure(self.asks_to_read().await, &error)),
+            Err(error) => Err(receipt::failure(self.read_class().await, &error)),
         }
     }
 
-    /// Changes a key. An increment needs nothing of this machine: its coordinator adds it up, or it has a number of its own.
+    /// Writes a key. Increments need no local state: the coordinator sums them, or they carry an
+    /// operation ID.
     pub async fn change(
         &self,
-        key: &Name,
+        key: &ByteName,
         operation: &Operation,
         context: Option<&ContextToken>,
-    ) -> Result<WriteReply> {
+    ) -> CliResult<WriteReply> {
         let (key, options) = (key.as_bytes(), &self.options);
         let changed = match &self.session {
             None => {
                 let change = async || self.client.change(key, operation, context, options).await;
-                self.until_taken_on(change).await
+                self.retry_while_overloaded(change).await
             }
-            Some(path) => match self.session_in(path).await {
+            Some(path) => match self.open_session(path).await {
                 Err(error) => Err(error),
                 Ok(mut session) => {
                     let changed = session.change(key, operation, context, options).await;
-                    say_if_unsaved(&session);
+                    warn_if_unsaved(&session);
                     changed
                 }
             },
@@ -99,56 +102,56 @@ impl SessionClient {
             Ok(changed) => return Ok(changed),
             Err(error) => error,
         };
-        let asked = match self.asks_to_read().await {
-            Asked::ReadAgreed => Asked::Agree,
-            _ => Asked::of(operation, options.operation.is_some()),
+        let request_class = match self.read_class().await {
+            RequestClass::StrongRead => RequestClass::StrongWrite,
+            _ => RequestClass::for_operation(operation, options.operation.is_some()),
         };
-        Err(receipt::failure(asked, &error))
+        Err(receipt::failure(request_class, &error))
     }
 
-    /// A read as its bucket has it.
-    async fn asks_to_read(&self) -> Asked {
+    /// Returns the request class of a read in the command's bucket.
+    async fn read_class(&self) -> RequestClass {
         match self.client.is_strong(&self.options).await {
-            Ok(true) => Asked::ReadAgreed,
-            Ok(false) | Err(_) => Asked::Read,
+            Ok(true) => RequestClass::StrongRead,
+            Ok(false) | Err(_) => RequestClass::Read,
         }
     }
 
-    /// Asks again while the nodes refuse because they are overloaded, as long as a request may take. A command has one
-    /// request, so it adds no load by waiting for its turn.
-    async fn until_taken_on<T>(
+    /// Retries a request that the nodes reject as overloaded, until the request timeout. A command
+    /// sends only one request at a time, so retrying adds little load.
+    async fn retry_while_overloaded<T>(
         &self,
-        ask: impl AsyncFn() -> Result<T, RequestError>,
-    ) -> Result<T, RequestError> {
-        let until = Instant::now() + self.options.timeout.unwrap_or(TIMEOUT);
+        send: impl AsyncFn() -> CliResult<T, RequestError>,
+    ) -> CliResult<T, RequestError> {
+        let deadline = Instant::now() + self.options.timeout.unwrap_or(TIMEOUT);
         loop {
-            match ask().await {
+            match send().await {
                 Err(RequestError::Failed(failure))
                     if failure.code == ErrorCode::Overloaded
-                        && failure.effect == Effect::NotApplied
-                        && Instant::now() < until =>
+                        && failure.effect == WriteEffect::NotApplied
+                        && Instant::now() < deadline =>
                 {
-                    // programs that were started together do not come back together
-                    let apart = u64::from(std::process::id() % 100);
-                    tokio::time::sleep(Duration::from_millis(100 + apart)).await;
+                    // spread out the retries of processes that were started together
+                    let jitter = u64::from(std::process::id() % 100);
+                    tokio::time::sleep(Duration::from_millis(100 + jitter)).await;
                 }
-                answer => return answer,
+                result => return result,
             }
         }
     }
 
-    /// Says goodbye.
+    /// Closes the connections.
     pub async fn close(&self) {
         self.client.close().await;
     }
 
-    /// The session in a file. Commands that use it at the same time take turns, each as patient as its request.
-    async fn session_in(&self, path: &Path) -> Result<Session<'_>, RequestError> {
-        let until = Instant::now() + self.options.timeout.unwrap_or(TIMEOUT);
+    /// Opens the session file. If another command is using it, waits for up to the request timeout.
+    async fn open_session(&self, path: &Path) -> CliResult<Session<'_>, RequestError> {
+        let deadline = Instant::now() + self.options.timeout.unwrap_or(TIMEOUT);
         loop {
             match self.client.session_in(path) {
-                Err(SessionFileError::InUse { .. }) if Instant::now() < until => {
-                    tokio::time::sleep(TURN).await;
+                Err(SessionFileError::InUse { .. }) if Instant::now() < deadline => {
+                    tokio::time::sleep(LOCK_POLL_INTERVAL).await;
                 }
                 opened => return opened.map_err(|error| RequestError::Session(error.to_string())),
             }
@@ -156,14 +159,17 @@ impl SessionClient {
     }
 }
 
-/// How soon a session in use is tried again: a lock on a file tells nobody when it ends.
-const TURN: Duration = Duration::from_millis(5);
+/// The interval between attempts to lock a session file, since releasing the lock sends no
+/// notification.
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The answer came, and what follows may know less than it.
-fn say_if_unsaved(session: &Session<'_>) {
+/// Warns if the session file could not be saved, so that later commands may not observe this
+/// request.
+fn warn_if_unsaved(session: &Session<'_>) {
     if let Some(error) = session.unsaved() {
         output::warn(format!(
-            "{error}; it was done, but the next command with this session may not see it"
+            "{error}; the request succeeded, but the next command in this session may not \
+                 observe it"
         ));
     }
 }

@@ -1,4 +1,5 @@
-//! `atoll completions` and `atoll man`: what a shell and a reader need, made from the commands themselves; and what the commands need that we run.
+//! `atoll completions` and `atoll man`, which are generated from the command definitions, and the
+//! environment of child commands.
 
 use std::{env, ffi::OsString, path::PathBuf};
 
@@ -6,21 +7,22 @@ use clap::{Args, Command, ValueHint};
 use clap_complete::Shell;
 
 use crate::{
-    exit::{Failed, Result},
+    exit::{CliError, CliResult},
     stdio,
 };
 
-/// The environment of commands that we run for somebody: they find this program, if there is no other one, and the cluster that was named to us.
-pub fn ours(cluster: Option<&str>) -> Vec<(&'static str, OsString)> {
-    let mut folders: Vec<PathBuf> = env::var_os("PATH").iter().flat_map(env::split_paths).collect();
+/// Returns the environment for a user-supplied command: `PATH` with this program's directory
+/// appended, and the selected cluster.
+pub fn child_env(cluster: Option<&str>) -> Vec<(&'static str, OsString)> {
+    let mut dirs: Vec<PathBuf> = env::var_os("PATH").iter().flat_map(env::split_paths).collect();
     let own = env::current_exe().ok().and_then(|program| Some(program.parent()?.to_owned()));
-    folders.extend(own);
-    let path = env::join_paths(folders).ok().map(|path| ("PATH", path));
+    dirs.extend(own);
+    let path = env::join_paths(dirs).ok().map(|path| ("PATH", path));
     let cluster = cluster.map(|cluster| ("ATOLL_CLUSTER", cluster.into()));
     path.into_iter().chain(cluster).collect()
 }
 
-/// What a shell needs to complete commands and options.
+/// Generate shell completions.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -28,43 +30,43 @@ Examples:
   atoll completions zsh > ~/.zfunc/_atoll            (with ~/.zfunc in $fpath)
   atoll completions fish > ~/.config/fish/completions/atoll.fish")]
 pub struct CompletionsArgs {
-    /// Which shell
+    /// Shell to generate completions for
     #[arg(value_enum)]
     shell: Shell,
 }
 
-/// The manual, as man pages.
+/// Generate man pages.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  atoll man | man -l -                               the first page
-  atoll man ~/.local/share/man/man1                  a page for each command: man atoll-testnet-up")]
+  atoll man | man -l -                        view the top-level page
+  atoll man ~/.local/share/man/man1           install all pages, e.g. for `man atoll-testnet-up`")]
 pub struct ManArgs {
-    /// Where to write a page for each command [default: the first page, to the standard output]
+    /// Directory in which to write one page per command [default: print the top-level page]
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
-    folder: Option<PathBuf>,
+    dir: Option<PathBuf>,
 }
 
 /// Prints the script for a shell.
-pub fn completions(args: CompletionsArgs, mut program: Command) -> Result<()> {
+pub fn completions(args: CompletionsArgs, mut program: Command) -> CliResult<()> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut program, "atoll", &mut script);
     stdio::raw(&script);
     Ok(())
 }
 
-/// Prints the first page, or writes all pages into a folder.
-pub fn man(args: ManArgs, program: Command) -> Result<()> {
-    let Some(folder) = args.folder else {
+/// Prints the top-level page, or writes all pages into a directory.
+pub fn man(args: ManArgs, program: Command) -> CliResult<()> {
+    let Some(dir) = args.dir else {
         let mut page = Vec::new();
-        clap_mangen::Man::new(program).render(&mut page).expect("memory does not fail");
+        clap_mangen::Man::new(program).render(&mut page).expect("writing to a Vec cannot fail");
         stdio::raw(&page);
         return Ok(());
     };
     let written =
-        std::fs::create_dir_all(&folder).and_then(|()| clap_mangen::generate_to(program, &folder));
+        std::fs::create_dir_all(&dir).and_then(|()| clap_mangen::generate_to(program, &dir));
     written.map_err(|error| {
-        let what = format!("cannot write into {}: {error}", folder.display());
-        Failed::refused(what)
+        let message = format!("cannot write to {}: {error}", dir.display());
+        CliError::refused(message)
     })
 }

@@ -3,55 +3,58 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_output::{
-    ring::left_over,
-    status::{Asked, ClusterStatus},
+    ring::cancelled_change_warning,
+    status::{ClusterStatus, MemberReport},
 };
 use atoll_ring::{Member, MemberState};
 
 use crate::{
-    ending::Ending,
-    exit::{Exit, Failed, Result},
-    output::{self, Format, cells},
+    exit::{CliError, CliResult, Exit},
+    expiry::CertificateExpiry,
+    output::{self, OutputFormat, cells},
     request::{connect_as, profile},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the command. Exits 5 if a node is unhealthy or the ring is frozen.
-pub async fn run(cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let profile = profile(cluster)?;
     let client = Arc::new(connect_as(&profile).await?);
-    let mut status = ClusterStatus::ask(&client, TIMEOUT).await;
+    let mut status = ClusterStatus::fetch(&client, TIMEOUT).await;
     // The node that the client connected to may not have the latest view.
     let epochs = status.nodes.iter().filter_map(|node| Some(node.status.as_ref()?.epoch));
     if epochs.max() > Some(status.view.epoch().0) {
         client.refresh(TIMEOUT).await;
-        status = ClusterStatus::ask(&client, TIMEOUT).await;
+        status = ClusterStatus::fetch(&client, TIMEOUT).await;
     }
     client.close().await;
-    let warning = Ending::of_profile(&profile)
-        .filter(Ending::is_near)
-        .map(|ending| ending.for_caller(&profile));
+    let warning = CertificateExpiry::from_profile(&profile)
+        .filter(CertificateExpiry::expires_soon)
+        .map(|expiry| expiry.client_warning(&profile));
     let headings = [
         "NODE", "STATE", "ADDRESS", "ZONE", "WEIGHT", "SHARE", "VOTE", "EPOCH", "KEYS", "DISK",
-        "HINTS", "CORRUPT", "RSS", "UPTIME", "REMARK",
+        "HINTS", "CORRUPT", "RSS", "UPTIME", "NOTES",
     ];
     let rows = status.nodes.iter().map(|node| row(&status, node));
     let document = status.document(warning.as_deref());
     output::table(format, &document, &headings, rows, &summary(&status));
-    if format != Format::Json {
-        let frozen = status.frozen.as_ref().map(|why| format!("{why}; reads and writes go on"));
+    if format != OutputFormat::Json {
+        let frozen = status
+            .frozen
+            .as_ref()
+            .map(|reason| format!("{reason}; reads and writes are not affected"));
         frozen.iter().chain(&warning).for_each(output::warn);
     }
     match status.is_healthy() && status.frozen.is_none() {
         true => Ok(()),
-        false => Err(Failed::silent(Exit::Degraded)),
+        false => Err(CliError::silent(Exit::Degraded)),
     }
 }
 
-fn row(cluster: &ClusterStatus, node: &Asked) -> Vec<String> {
+fn row(cluster: &ClusterStatus, node: &MemberReport) -> Vec<String> {
     let Member { id, address, zone, weight, state, .. } = &node.member;
-    let shown_state = match state {
+    let state_label = match state {
         MemberState::Active => node.state().to_owned(),
         other => format!("{}, {other}", node.state()),
     };
@@ -61,8 +64,8 @@ fn row(cluster: &ClusterStatus, node: &Asked) -> Vec<String> {
         false => "-",
     };
     let share = format!("{:.1} %", node.ownership.share * 100.0);
-    let mut row = cells![id, shown_state, address, zone, weight, share, vote];
-    let mut remarks: Vec<String> = node.reason.iter().cloned().chain(node.warnings()).collect();
+    let mut row = cells![id, state_label, address, zone, weight, share, vote];
+    let mut notes: Vec<String> = node.reason.iter().cloned().chain(node.warnings()).collect();
     match &node.status {
         Some(status) => row.extend(cells![
             status.epoch,
@@ -75,13 +78,14 @@ fn row(cluster: &ClusterStatus, node: &Asked) -> Vec<String> {
         ]),
         None => row.extend(std::iter::repeat_n("-".to_owned(), 7)),
     }
-    let (coming, going) = (node.ownership.partitions_coming, node.ownership.partitions_going);
-    if coming + going > 0 {
-        remarks.push(format!("partitions: {coming} incoming, {going} outgoing"));
+    let (incoming, outgoing) =
+        (node.ownership.partitions_incoming, node.ownership.partitions_outgoing);
+    if incoming + outgoing > 0 {
+        notes.push(format!("partitions: {incoming} incoming, {outgoing} outgoing"));
     } else if *state == MemberState::Joining {
-        remarks.push(format!("registered: atoll cluster join {id}"));
+        notes.push(format!("registered: atoll cluster join {id}"));
     }
-    row.push(remarks.join("; "));
+    row.push(notes.join("; "));
     row
 }
 
@@ -103,12 +107,14 @@ fn summary(status: &ClusterStatus) -> String {
     if moving + waiting > 0 {
         lines.push(format!("{moving} partitions moving, {waiting} waiting: atoll ring moves"));
     }
-    lines.extend(status.voters_wait.as_ref().map(|why| format!("voter change pending: {why}")));
+    lines.extend(
+        status.voters_wait.as_ref().map(|reason| format!("voter change pending: {reason}")),
+    );
     let invited = status.invited();
     if !invited.is_empty() {
         lines.push(format!("invited, not registered: {}", invited.join(", ")));
     }
-    lines.extend(left_over(view));
+    lines.extend(cancelled_change_warning(view));
     lines.join("\n")
 }
 

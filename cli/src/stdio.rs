@@ -1,13 +1,14 @@
-//! Standard output and standard error: everything that the program prints goes through here.
+//! Safe output to stdout and stderr. Everything that the program prints goes through this module.
 //!
-//! The macros `print!`, `println!`, `eprint!` and `eprintln!` of this crate take the place of the standard library's, which
-//! panic when a write fails: with a full disk behind stdout a value would be stored and the program crash. Here the first
-//! failure of a stream is kept and nothing more is written to it, so what has arrived ends at one place. [`end`] makes an exit
-//! code of it, and [`answered`] tells whoever changed something that it is done all the same. A reader that has closed its
-//! pipe, as `head` does, is no failure.
+//! This crate's `print!`, `println!`, `eprint!` and `eprintln!` replace the standard macros, which
+//! panic when a write fails: with stdout on a full disk, a value would be stored and the program
+//! would then crash. Here the first failure of a stream is recorded and nothing more is written to
+//! it, so the output is truncated but has no gaps. [`finish`] converts the failure into an exit
+//! code, and [`check_output`] reports that a write succeeded regardless. A closed pipe, e.g. from
+//! `head`, is not a failure.
 //!
-//! No text can steer a terminal: of all control characters only line ends, tabs, colours and the redrawing of a progress line
-//! pass, the others are shown as escapes. Text that comes from elsewhere has no colours either, see [`visible`].
+//! Control characters are escaped, except for newlines, tabs, colors and the sequence that redraws
+//! a progress line. In untrusted text, colors are escaped too; see [`sanitize`].
 
 use std::{
     borrow::Cow,
@@ -18,9 +19,9 @@ use std::{
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-pub use atoll_output::steers;
+pub use atoll_output::is_terminal_control;
 
-use crate::exit::{Exit, Failed, Result};
+use crate::exit::{CliError, CliResult, Exit};
 
 /// Prints to stdout.
 #[macro_export]
@@ -48,157 +49,163 @@ macro_rules! eprintln {
     ($($text:tt)*) => { $crate::stdio::err(format_args!("{}\n", format_args!($($text)*))) };
 }
 
-static OUT: Stream = Stream::new();
-static ERR: Stream = Stream::new();
+static OUT: OutputStream = OutputStream::new();
+static ERR: OutputStream = OutputStream::new();
 
-/// What has become of a stream.
-struct Stream {
+/// The error state of an output stream.
+struct OutputStream {
     failure: OnceLock<io::Error>,
 }
 
-impl Stream {
+impl OutputStream {
     const fn new() -> Self {
-        Stream { failure: OnceLock::new() }
+        OutputStream { failure: OnceLock::new() }
     }
 
-    /// Does something with the stream, unless it has failed before.
-    fn attempt(&self, deed: impl FnOnce() -> io::Result<()>) {
+    /// Runs `write` unless the stream has already failed.
+    fn attempt(&self, write: impl FnOnce() -> io::Result<()>) {
         if self.failure.get().is_none()
-            && let Err(error) = deed()
+            && let Err(error) = write()
         {
-            let _ = self.failure.set(error); // the first one tells why
+            let _ = self.failure.set(error); // keep the first error
         }
     }
 
-    /// Why something has not arrived that somebody waits for.
-    fn lost(&self) -> Option<&io::Error> {
+    /// Returns the error that caused output to be lost. A broken pipe does not count.
+    fn write_error(&self) -> Option<&io::Error> {
         self.failure.get().filter(|error| error.kind() != ErrorKind::BrokenPipe)
     }
 }
 
-/// Text for stdout, with colours if it is a terminal.
+/// Writes text to stdout, with colors if it is a terminal.
 pub fn out(text: fmt::Arguments<'_>) {
     let text = text.to_string();
     OUT.attempt(|| anstream::stdout().lock().write_all(escaped(&text, Styles::Pass).as_bytes()));
 }
 
-/// Text for stderr, with colours if it is a terminal.
+/// Writes text to stderr, with colors if it is a terminal.
 pub fn err(text: fmt::Arguments<'_>) {
     let text = text.to_string();
     ERR.attempt(|| anstream::stderr().lock().write_all(escaped(&text, Styles::Pass).as_bytes()));
 }
 
-/// Bytes for stdout, just as they are.
+/// Writes bytes to stdout without escaping.
 pub fn raw(bytes: &[u8]) {
     OUT.attempt(|| io::stdout().write_all(bytes));
 }
 
-/// Begins a terminal's screen anew. Moving the cursor is no colour: it is done under `NO_COLOR` too.
+/// Clears the terminal. This is cursor movement rather than color, so it ignores `NO_COLOR`.
 pub fn clear_screen() {
     raw(b"\x1b[H\x1b[J");
 }
 
-/// Whether stdout is a terminal, which obeys what it is sent.
+/// Returns true if stdout is a terminal.
 pub fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
-/// Whether what is printed from now on can still arrive. Whoever prints for ever, or much, asks now and then.
+/// Returns true if stdout can still be written. Commands with unbounded output check this
+/// periodically.
 pub fn is_open() -> bool {
     OUT.attempt(|| io::stdout().flush());
-    OUT.attempt(still_read);
+    OUT.attempt(check_pipe);
     OUT.failure.get().is_none()
 }
 
-/// Fails if whoever has read what we print has gone. That shows before the next line is written.
-fn still_read() -> io::Result<()> {
+/// Fails if the reader has closed the pipe, without having to write to it first.
+fn check_pipe() -> io::Result<()> {
     let stdout = io::stdout();
-    let mut asked = [PollFd::new(&stdout, PollFlags::empty())];
-    let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-    poll(&mut asked, Some(&at_once))?;
-    match asked[0].revents().contains(PollFlags::ERR) {
+    let mut descriptors = [PollFd::new(&stdout, PollFlags::empty())];
+    let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+    poll(&mut descriptors, Some(&no_wait))?;
+    match descriptors[0].revents().contains(PollFlags::ERR) {
         true => Err(io::ErrorKind::BrokenPipe.into()),
         false => Ok(()),
     }
 }
 
-/// Done when nobody reads any more what we print: for whoever waits for long before there is something to print.
+/// Completes when stdout is closed. Used by commands that may wait a long time between lines.
 pub async fn closed() {
     while is_open() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-const LOOK_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Fails if the answer to a change could not be written. The change is done all the same, and that is said.
-pub fn answered(done: impl fmt::Display) -> Result<()> {
-    match (is_open(), OUT.lost()) {
+/// Fails if the result of a write could not be printed. The error states that the write itself
+/// succeeded.
+pub fn check_output(outcome: impl fmt::Display) -> CliResult<()> {
+    match (is_open(), OUT.write_error()) {
         (false, Some(error)) => {
-            let what = format!("{done}, but the answer could not be written: {error}");
-            Err(Failed::new(Exit::Unwritten, what))
+            let message = format!("{outcome}, but the output could not be written: {error}");
+            Err(CliError::new(Exit::Unwritten, message))
         }
         _ => Ok(()),
     }
 }
 
-/// How the program ends if it has ended so: output that has not arrived is a failure, too.
-pub fn end(ended: Result<()>) -> Result<()> {
+/// Flushes stdout and returns the final result of the program, treating lost output as a failure.
+pub fn finish(result: CliResult<()>) -> CliResult<()> {
     OUT.attempt(|| io::stdout().flush());
-    let Some(error) = OUT.lost().or(ERR.lost()) else { return ended };
-    match ended {
+    let Some(error) = OUT.write_error().or(ERR.write_error()) else { return result };
+    match result {
         Ok(()) => {
-            let what = format!("done, but the output could not be written: {error}");
-            Err(Failed::new(Exit::Unwritten, what))
+            let message =
+                format!("the command succeeded, but the output could not be written: {error}");
+            Err(CliError::new(Exit::Unwritten, message))
         }
-        // the reason was on stdout
-        Err(failed) if failed.what.is_empty() => {
-            Err(Failed { what: format!("the output could not be written: {error}"), ..failed })
+        // the error details were printed to stdout
+        Err(failed) if failed.message.is_empty() => {
+            Err(CliError { message: format!("the output could not be written: {error}"), ..failed })
         }
         Err(failed) => Err(failed),
     }
 }
 
-/// Text from elsewhere, fit to be shown: whatever a terminal would obey is an escape, but line ends and tabs.
-pub fn visible(text: &str) -> Cow<'_, str> {
+/// Escapes all control characters in untrusted text, except newlines and tabs.
+pub fn sanitize(text: &str) -> Cow<'_, str> {
     escaped(text, Styles::Escape)
 }
 
-/// What becomes of colours and of the redrawing of a line.
+/// The treatment of color and line redraw sequences.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Styles {
-    /// They are ours.
+    /// Keep them: the program generated them.
     Pass,
-    /// They came with the text.
+    /// Escape them: they are part of untrusted text.
     Escape,
 }
 
 fn escaped(text: &str, styles: Styles) -> Cow<'_, str> {
-    let is_fit = |c: char| matches!(c, '\n' | '\t') || !steers(c);
-    if text.chars().all(is_fit) {
+    let is_safe = |c: char| matches!(c, '\n' | '\t') || !is_terminal_control(c);
+    if text.chars().all(is_safe) {
         return text.into();
     }
-    let (mut fit, mut rest) = (String::with_capacity(text.len()), text);
+    let (mut safe, mut rest) = (String::with_capacity(text.len()), text);
     while let Some(c) = rest.chars().next() {
         let length = match styles {
             Styles::Pass => style_length(rest),
             Styles::Escape => 0,
         };
-        let (head, behind) = rest.split_at(length.max(c.len_utf8()));
-        match length > 0 || is_fit(c) {
-            true => fit.push_str(head),
-            false => write!(fit, "{}", c.escape_default()).expect("a string takes everything"),
+        let (head, tail) = rest.split_at(length.max(c.len_utf8()));
+        match length > 0 || is_safe(c) {
+            true => safe.push_str(head),
+            false => {
+                write!(safe, "{}", c.escape_default()).expect("writing to a String cannot fail")
+            }
         }
-        rest = behind;
+        rest = tail;
     }
-    fit.into()
+    safe.into()
 }
 
-/// How long the colour, or the return to the beginning of an emptied line, is with which a text begins; 0 if there is none.
+/// Returns the length of the color or line redraw sequence at the start of `text`, or 0 if there is
+/// none.
 fn style_length(text: &str) -> usize {
-    const ANEW: &str = "\r\x1b[2K";
-    if text.starts_with(ANEW) {
-        return ANEW.len();
+    const REDRAW_LINE: &str = "\r\x1b[2K";
+    if text.starts_with(REDRAW_LINE) {
+        return REDRAW_LINE.len();
     }
     let Some(codes) = text.strip_prefix("\x1b[") else { return 0 };
     match codes.find(|c: char| !c.is_ascii_digit() && c != ';') {
@@ -211,31 +218,29 @@ fn style_length(text: &str) -> usize {
 mod tests {
     use super::*;
 
-    /// The first failure is kept, and nothing is written behind the gap that it has left.
     #[test]
-    fn after_a_failure_nothing_is_written() {
-        let stream = Stream::new();
+    fn nothing_is_written_after_the_first_failure() {
+        let stream = OutputStream::new();
         stream.attempt(|| Ok(()));
         assert!(stream.failure.get().is_none());
         stream.attempt(|| Err(ErrorKind::StorageFull.into()));
-        stream.attempt(|| panic!("written behind a gap"));
-        assert_eq!(stream.lost().map(io::Error::kind), Some(ErrorKind::StorageFull));
+        stream.attempt(|| panic!("written after a failure"));
+        assert_eq!(stream.write_error().map(io::Error::kind), Some(ErrorKind::StorageFull));
     }
 
-    /// `atoll keys --all | head` is no mistake.
+    /// `atoll keys --all | head` must succeed.
     #[test]
-    fn a_reader_that_has_left_is_no_failure() {
-        let stream = Stream::new();
+    fn broken_pipe_is_not_a_failure() {
+        let stream = OutputStream::new();
         stream.attempt(|| Err(ErrorKind::BrokenPipe.into()));
-        assert!(stream.failure.get().is_some() && stream.lost().is_none());
+        assert!(stream.failure.get().is_some() && stream.write_error().is_none());
     }
 
-    /// A value or a name that holds commands for a terminal is shown, not obeyed.
     #[test]
-    fn nothing_steers_a_terminal() {
-        let check = |text: &str, ours: &str, theirs: &str| {
-            assert_eq!(escaped(text, Styles::Pass), ours);
-            assert_eq!(visible(text), theirs);
+    fn terminal_control_sequences_are_escaped() {
+        let check = |text: &str, trusted: &str, untrusted: &str| {
+            assert_eq!(escaped(text, Styles::Pass), trusted);
+            assert_eq!(sanitize(text), untrusted);
         };
         check("grün\ta\nb", "grün\ta\nb", "grün\ta\nb");
         check("\x1b[1;31mred\x1b[0m", "\x1b[1;31mred\x1b[0m", "\\u{1b}[1;31mred\\u{1b}[0m");
@@ -243,9 +248,9 @@ mod tests {
         for text in
             ["\x1b[2J", "\x1b]0;title\x07", "\x1b[", "\x1b[1;", "a\rb", "\u{9b}2J", "\u{202e}"]
         {
-            let shown = escaped(text, Styles::Pass);
-            assert!(!shown.chars().any(steers), "{shown:?}");
-            assert_eq!(visible(text), shown);
+            let output = escaped(text, Styles::Pass);
+            assert!(!output.chars().any(is_terminal_control), "{output:?}");
+            assert_eq!(sanitize(text), output);
         }
     }
 }

@@ -1,13 +1,14 @@
-//! What a traced request did, node by node: `--trace`.
+//! Formats the trace of a request for `--trace`.
 //!
-//! Each node has noted its steps by its own clock, in microseconds since the request came to it. Clocks of two nodes are not
-//! compared: the way between two nodes is what is missing between `sent to` and `answered by`.
+//! Each node timestamps its steps with its own clock, in microseconds since it received the
+//! request. Clocks of different nodes are not compared. The network time is the part of the
+//! interval between a send and its response that the peer's steps do not account for.
 
 use atoll_client::{NodeId, Trace};
 
 use crate::receipt::names;
 
-/// A time line per node, in the order in which they come.
+/// Returns one timeline per node, in order of first appearance.
 pub fn lines(trace: &Trace) -> Vec<String> {
     let mut nodes: Vec<u32> = Vec::new();
     for step in &trace.steps {
@@ -17,9 +18,7 @@ pub fn lines(trace: &Trace) -> Vec<String> {
     }
     let mut lines = Vec::new();
     if !nodes.is_empty() {
-        lines.push(
-            "steps in microseconds, by each node's own clock since the request came to it".into(),
-        );
+        lines.push("trace (microseconds since each node received the request)".into());
     }
     for node in nodes {
         let mut name = NodeId(node).to_string();
@@ -30,46 +29,45 @@ pub fn lines(trace: &Trace) -> Vec<String> {
     }
     if !trace.untraced.is_empty() {
         let names = names(&trace.untraced);
-        lines.push(format!("not traced at {names}: as many others are traced there as may be"));
+        lines.push(format!("not traced on {names}: too many concurrent traces"));
     }
-    if trace.left_out > 0 {
-        lines.push(format!("{} further steps are left out", trace.left_out));
+    if trace.omitted > 0 {
+        lines.push(format!("{} more steps omitted", trace.omitted));
     }
     lines
 }
 
 #[cfg(test)]
 mod tests {
-    use atoll_client::{Deed, Step};
+    use atoll_client::{TraceEvent, TraceStep};
 
     use super::*;
 
-    /// Steps that came mixed stand together per node; what is missing is said.
     #[test]
-    fn a_time_line_per_node() {
-        let step = |node, micros, deed, peer| Step { node, micros, deed, peer };
+    fn trace_is_grouped_by_node_and_reports_omissions() {
+        let step = |node, micros, event, peer| TraceStep { node, micros, event, peer };
         let trace = Trace {
             steps: vec![
-                step(1, 0, Deed::Arrived, None),
-                step(1, 120, Deed::Sent, Some(12)),
-                step(12, 0, Deed::Arrived, None),
-                step(12, 1900, Deed::Fsynced, None),
-                step(1, 2210, Deed::Answered, Some(12)),
+                step(1, 0, TraceEvent::Arrived, None),
+                step(1, 120, TraceEvent::Sent, Some(12)),
+                step(12, 0, TraceEvent::Arrived, None),
+                step(12, 1900, TraceEvent::Fsynced, None),
+                step(1, 2210, TraceEvent::Answered, Some(12)),
             ],
             untraced: vec![3],
-            left_out: 4,
+            omitted: 4,
         };
         assert_eq!(
             lines(&trace),
             [
-                "steps in microseconds, by each node's own clock since the request came to it",
+                "trace (microseconds since each node received the request)",
                 "  n1            0  arrived",
                 "              120  sent to n12",
                 "             2210  answered by n12",
                 "  n12           0  arrived",
                 "             1900  fsynced",
-                "not traced at n3: as many others are traced there as may be",
-                "4 further steps are left out",
+                "not traced on n3: too many concurrent traces",
+                "4 more steps omitted",
             ]
         );
     }

@@ -1,193 +1,206 @@
-//! `atoll tx`: several strong keys changed as one.
+//! `atoll tx`: updates several strong keys atomically.
 
 use std::path::PathBuf;
 
-use atoll_client::{Agreement, Options, Transaction};
-use atoll_output::{choices::parse_token, key};
+use atoll_client::{ConsensusResult, Options, Transaction};
+use atoll_output::{key, options::parse_fencing_token};
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
 use crate::{
-    exit::{Failed, Result},
-    name::Name,
-    only_if::OnlyIf,
-    output::{self, Format, cells},
+    exit::{CliError, CliResult},
+    name::ByteName,
+    only_if::ConditionFlags,
+    output::{self, OutputFormat, cells},
     reading,
-    receipt::{self, Asked},
+    receipt::{self, RequestClass},
     request::connect,
     stdio,
 };
 
-/// Change several keys of a strong bucket: all, or none.
+/// Update several strong keys atomically.
 ///
-/// Each line says what becomes of one key, in the words of a shell. If a condition is not met nothing is changed, and the error says which.
-/// Whoever reads meanwhile sees all changes or none.
+/// Each statement applies to one key and is split using shell quoting rules. If a condition fails,
+/// nothing is changed and the error names the condition. Concurrent readers see either all changes
+/// or none.
 #[derive(ClapArgs)]
 #[command(after_help = "\
-Lines:
-  put KEY VALUE     store a value; base64:aGk= is hi
-  del KEY           delete it
-  incr KEY [BY]     add to a number, or take away: incr ann -30
-  check KEY         change nothing; for the sake of its condition
-Each may have one of --if-revision REVISION, --if-absent, --if-value VALUE, --if-at-least NUMBER. Lines that begin with # say nothing.
+Statements (one per line; lines that start with # are ignored):
+  put KEY VALUE     write a value; base64:aGk= decodes to hi
+  del KEY           delete the key
+  incr KEY [BY]     add to a number; BY may be negative
+  check KEY         only check a condition
+Each statement may have one condition: --if-revision REVISION, --if-absent, --if-value VALUE or
+--if-at-least NUMBER.
 
 Examples:
   atoll tx --bucket accounts -e 'incr ann -30 --if-at-least 30' -e 'incr ben 30'
   atoll tx transfer.txt --bucket accounts
-  atoll tx - --bucket seats <<END
+  atoll tx - --bucket rooms <<END
   put 12A ann --if-absent
   put 12B ben --if-absent
   check sale-closed --if-absent
   END
 
-Give a transaction a key of its own, and it may be repeated when its outcome is unknown: -e 'put done/4711 yes --if-absent' is refused
-if it was made before.
+To make a transaction safe to retry after an unknown outcome, have it create a unique key, e.g.
+-e 'put done/4711 yes --if-absent'. A retry then fails if the first attempt committed.
 
-Exit codes: 0 all is changed; 8 a condition was not met, and nothing is.")]
-pub struct Args {
-    /// The lines: a file, or - for the standard input
+Exits with 0 if the transaction committed, and with 8 if a condition failed.")]
+pub struct TxArgs {
+    /// File with the statements, or - for stdin
     #[arg(required_unless_present = "line", conflicts_with = "line", value_name = "FILE|-")]
     file: Option<PathBuf>,
 
-    /// A line; may be given several times
+    /// Statement to execute; may be repeated
     #[arg(short = 'e', long, allow_hyphen_values = true)]
     line: Vec<String>,
 
-    /// The bucket, a strong one
+    /// Strong bucket that contains the keys
     #[arg(long, value_name = "NAME")]
     bucket: String,
 
-    /// The token of the lock under which this is done: a key that has seen a greater one refuses it
-    #[arg(long, value_name = "TOKEN", value_parser = parse_token)]
-    token: Option<u64>,
+    /// Fencing token of the lock that guards this transaction; rejected if a key has seen a greater
+    /// one
+    #[arg(long, value_name = "TOKEN", value_parser = parse_fencing_token)]
+    fencing_token: Option<u64>,
 
-    /// For all of it
+    /// Transaction timeout
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration)]
     timeout: std::time::Duration,
 }
 
-/// A line, as clap reads it.
+/// One line of a transaction, parsed with clap.
 #[derive(Parser)]
 #[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
-struct Line {
+struct TxLine {
     #[command(subcommand)]
-    change: Change,
+    change: TxStatement,
 }
 
 #[derive(Subcommand)]
-enum Change {
+enum TxStatement {
     Put {
-        key: Name,
+        key: ByteName,
         #[arg(allow_negative_numbers = true)]
         value: String,
         #[command(flatten)]
-        only_if: OnlyIf,
+        only_if: ConditionFlags,
     },
     Del {
-        key: Name,
+        key: ByteName,
         #[command(flatten)]
-        only_if: OnlyIf,
+        only_if: ConditionFlags,
     },
     Incr {
-        key: Name,
+        key: ByteName,
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
         #[command(flatten)]
-        only_if: OnlyIf,
+        only_if: ConditionFlags,
     },
     Check {
-        key: Name,
+        key: ByteName,
         #[command(flatten)]
-        only_if: OnlyIf,
+        only_if: ConditionFlags,
     },
 }
 
 /// Runs the command.
-pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(args: TxArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let text = match &args.file {
         None => args.line.join("\n"),
         Some(file) if file.as_os_str() == "-" => std::io::read_to_string(std::io::stdin())
-            .map_err(|error| Failed::refused(format!("standard input: {error}")))?,
-        Some(file) => std::fs::read_to_string(file)
-            .map_err(|error| Failed::refused(format!("{}: {error}", file.display())))?,
+            .map_err(|error| CliError::refused(format!("cannot read stdin: {error}")))?,
+        Some(file) => std::fs::read_to_string(file).map_err(|error| {
+            CliError::refused(format!("cannot read {}: {error}", file.display()))
+        })?,
     };
     let changes = changes(&text)?;
     let client = connect(cluster).await?;
     let options = Options {
         bucket: Some(args.bucket),
-        token: args.token.unwrap_or(0),
+        token: args.fencing_token.unwrap_or(0),
         timeout: Some(args.timeout),
         ..Options::default()
     };
     let transaction = changes.iter().try_fold(client.transaction(), add)?;
     let committed = transaction.commit(&options).await;
     client.close().await;
-    let agreed = committed.map_err(|error| receipt::failure(Asked::Transact, &error))?;
-    show(&changes, &agreed, format)
+    let agreement = committed.map_err(|error| receipt::failure(RequestClass::Transact, &error))?;
+    show(&changes, &agreement, format)
 }
 
-/// What the lines say.
-fn changes(text: &str) -> Result<Vec<Change>> {
+/// Parses the statements of a transaction.
+fn changes(text: &str) -> CliResult<Vec<TxStatement>> {
     let lines = text.lines().zip(1..).filter(|(line, _)| {
         let line = line.trim();
         !line.is_empty() && !line.starts_with('#')
     });
     let read = |(line, number): (&str, usize)| {
-        let refused = |why: &str| Failed::unchanged(format!("line {number}, `{line}`: {why}"));
-        let words = shell_words::split(line).map_err(|_| refused("a quotation mark has no end"))?;
-        Line::try_parse_from(words).map(|line| line.change).map_err(|error| {
-            let said = error.render().to_string();
-            let why = said.lines().take_while(|line| !line.is_empty()).map(str::trim);
-            let why: Vec<&str> = why.collect();
-            refused(why.join(" ").trim_start_matches("error: "))
-                .hint("put KEY VALUE, del KEY, incr KEY BY, check KEY; atoll tx --help")
+        let refused =
+            |reason: &str| CliError::unchanged(format!("line {number}, `{line}`: {reason}"));
+        let arguments = shell_words::split(line).map_err(|_| refused("unterminated quote"))?;
+        TxLine::try_parse_from(arguments).map(|line| line.change).map_err(|error| {
+            let rendered = error.render().to_string();
+            let reason = rendered.lines().take_while(|line| !line.is_empty()).map(str::trim);
+            let reason: Vec<&str> = reason.collect();
+            refused(reason.join(" ").trim_start_matches("error: "))
+                .hint("use put KEY VALUE, del KEY, incr KEY BY or check KEY; see `atoll tx --help`")
         })
     };
-    let changes: Vec<Change> = lines.map(read).collect::<Result<_>>()?;
+    let changes: Vec<TxStatement> = lines.map(read).collect::<CliResult<_>>()?;
     match changes.is_empty() {
-        true => Err(Failed::refused("there is no line that changes anything")),
+        true => Err(CliError::refused("the transaction has no statements")),
         false => Ok(changes),
     }
 }
 
-fn add<'a>(transaction: Transaction<'a>, change: &Change) -> Result<Transaction<'a>> {
+fn add<'a>(transaction: Transaction<'a>, change: &TxStatement) -> CliResult<Transaction<'a>> {
     Ok(match change {
-        Change::Put { key, value, only_if } => {
-            let value = reading::value_of(value.as_bytes()).map_err(|error| {
-                let what = format!("the value of `{key}` begins with base64: and is none: {error}");
-                Failed::unchanged(what)
+        TxStatement::Put { key, value, only_if } => {
+            let value = reading::decode_line(value.as_bytes()).map_err(|error| {
+                let message = format!(
+                    "the value of `{key}` starts with base64: but is not valid base64: {error}"
+                );
+                CliError::unchanged(message)
             })?;
             transaction.put(key.as_bytes(), value).only_if(only_if.condition())
         }
-        Change::Del { key, only_if } => {
+        TxStatement::Del { key, only_if } => {
             transaction.delete(key.as_bytes()).only_if(only_if.condition())
         }
-        Change::Incr { key, by, only_if } => {
+        TxStatement::Incr { key, by, only_if } => {
             transaction.add(key.as_bytes(), *by).only_if(only_if.condition())
         }
-        Change::Check { key, only_if } => transaction.check(key.as_bytes(), only_if.condition()),
+        TxStatement::Check { key, only_if } => {
+            transaction.check(key.as_bytes(), only_if.condition())
+        }
     })
 }
 
-fn show(changes: &[Change], agreed: &[Option<Agreement>], format: Format) -> Result<()> {
-    let keys = || changes.iter().map(Change::key).zip(agreed);
-    let document = key::transacted(keys());
-    let rows = keys().map(|(key, agreed)| {
+fn show(
+    changes: &[TxStatement],
+    agreement: &[Option<ConsensusResult>],
+    format: OutputFormat,
+) -> CliResult<()> {
+    let keys = || changes.iter().map(TxStatement::key).zip(agreement);
+    let document = key::transaction_result(keys());
+    let rows = keys().map(|(key, agreement)| {
         let text = |number: Option<String>| number.unwrap_or_default();
-        let revision = text(agreed.map(|agreed| agreed.revision.to_string()));
-        let sum = text(agreed.and_then(|agreed| agreed.sum).map(|sum| sum.to_string()));
+        let revision = text(agreement.map(|agreement| agreement.revision.to_string()));
+        let sum = text(agreement.and_then(|agreement| agreement.sum).map(|sum| sum.to_string()));
         cells![key, revision, sum]
     });
     output::table(format, &document, &["KEY", "REVISION", "SUM"], rows, "");
-    stdio::answered("all changed")
+    stdio::check_output("the transaction was committed")
 }
 
-impl Change {
-    fn key(&self) -> &Name {
+impl TxStatement {
+    fn key(&self) -> &ByteName {
         match self {
-            Change::Put { key, .. }
-            | Change::Del { key, .. }
-            | Change::Incr { key, .. }
-            | Change::Check { key, .. } => key,
+            TxStatement::Put { key, .. }
+            | TxStatement::Del { key, .. }
+            | TxStatement::Incr { key, .. }
+            | TxStatement::Check { key, .. } => key,
         }
     }
 }
@@ -196,17 +209,16 @@ impl Change {
 mod tests {
     use super::*;
 
-    /// Lines are read as a shell reads them, and the error names the one that cannot be.
     #[test]
-    fn lines_are_words() {
+    fn statements_use_shell_quoting_and_errors_name_the_line() {
         let read = changes("# a transfer\n\nput note 'two words' --if-absent\nincr ann -30\n");
-        let read = read.expect("they are good");
-        assert!(matches!(&read[0], Change::Put { value, .. } if value == "two words"));
-        assert!(matches!(&read[1], Change::Incr { by: -30, .. }));
+        let read = read.expect("valid statements");
+        assert!(matches!(&read[0], TxStatement::Put { value, .. } if value == "two words"));
+        assert!(matches!(&read[1], TxStatement::Incr { by: -30, .. }));
         for bad in ["put a", "drop a", "put a 'b", "incr a b", "del a --if-absent --if-revision 3"]
         {
             let failed = changes(&format!("check a\n{bad}")).err().expect(bad);
-            assert!(failed.what.contains("line 2"), "{bad}: {failed:?}");
+            assert!(failed.message.contains("line 2"), "{bad}: {failed:?}");
         }
         assert!(changes("# nothing\n").is_err());
     }

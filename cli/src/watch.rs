@@ -1,116 +1,121 @@
-//! `atoll watch`: what becomes of strong keys, as it happens.
+//! `atoll watch`: streams the changes of strong keys.
 
 use std::process::Stdio;
 
-use atoll_client::{Options, ReadReply, Reading, Watch};
+use atoll_client::{Options, ReadReply, ReadValue, Watch};
 use atoll_output::key;
 use clap::Args as ClapArgs;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
 use crate::{
-    exit::{Exit, Failed, Result},
-    name::Name,
-    output::{self, Format},
+    exit::{CliError, CliResult, Exit},
+    name::ByteName,
+    output::{self, OutputFormat},
     reading,
-    receipt::{self, Asked},
+    receipt::{self, RequestClass},
     request::connect,
     shell, stdio,
 };
 
-/// Follow keys of a strong bucket: each value as soon as its owners agree on it.
+/// Watch strong keys for changes.
 ///
-/// The present values come first. The last value always arrives; if several come at once some may be skipped, and `after` names the
-/// revision that was replaced, so it shows.
+/// Prints the current values, then each committed change. The latest value is always delivered, but
+/// intermediate ones may be skipped if they change quickly. The `after` field is the revision that
+/// was replaced, so that gaps can be detected.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
-  atoll watch colour --bucket settings                       until Ctrl-C
-  atoll watch colour size --bucket settings -o json          a line of JSON for each value
-  atoll watch colour --bucket settings --since 1042          what came after revision 1042
+  atoll watch colour --bucket settings                       run until Ctrl-C
+  atoll watch colour size --bucket settings -o json          print one JSON line per change
+  atoll watch colour --bucket settings --since 1042          start after revision 1042
   atoll watch colour --bucket settings --exec 'cat > colour.txt; ./reload'
-  atoll watch go --bucket settings --since 0 --count 1       waits until the key has its first value
+  atoll watch go --bucket settings --since 0 --count 1       wait for the key's first value
 
-The command of --exec gets the value on its standard input, and ATOLL_KEY, ATOLL_REVISION and ATOLL_DELETED (1 or
-0) in its environment. The next value waits for it.")]
-pub struct Args {
-    /// The keys
+The --exec command receives the value on stdin, and ATOLL_KEY, ATOLL_REVISION and ATOLL_DELETED
+(1 or 0) in its environment. The next change is processed after the command exits.")]
+pub struct WatchKeysArgs {
+    /// Keys to watch, at most 100
     #[arg(required = true, num_args = 1..=100, value_name = "KEY")]
-    keys: Vec<Name>,
+    keys: Vec<ByteName>,
 
-    /// The bucket, a strong one
+    /// Strong bucket that contains the keys
     #[arg(long, value_name = "NAME")]
     bucket: String,
 
-    /// Only what is newer than this revision; 0: than no value at all. A revision belongs to one
-    /// key; the command exits 15 if the key has not reached it
+    /// Start after this revision; 0 starts with the first value. Revisions are per key, and the
+    /// command exits with 15 if the key has not reached this one
     #[arg(long, value_name = "REVISION")]
     since: Option<u64>,
 
-    /// End after so many values
+    /// Stop after N values
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
 
-    /// Run this with the shell for each value
+    /// Shell command to run for each value
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
 }
 
 /// Runs the command.
-pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(
+    args: WatchKeysArgs,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     if args.keys.len() > 1 && args.since.is_some_and(|revision| revision > 0) {
-        return Err(Failed::refused(
+        return Err(CliError::refused(
             "--since takes a revision of one key, but several keys were given",
         )
-        .hint("run one watch per key, or leave out --since to get the current values first"));
+        .hint("run one watch per key, or omit --since to get the current values first"));
     }
     let client = connect(cluster).await?;
     let options = Options { bucket: Some(args.bucket), ..Options::default() };
-    let unanswered = |error| receipt::failure(Asked::ReadAgreed, &error);
-    if !client.is_strong(&options).await.map_err(unanswered)? {
-        return Err(Failed::refused(
-            "only keys of strong buckets can be watched: elsewhere values come in no order",
-        )
-        .hint("atoll bucket create NAME --kind strong; atoll bucket list shows the kinds"));
+    let read_error = |error| receipt::failure(RequestClass::StrongRead, &error);
+    if !client.is_strong(&options).await.map_err(read_error)? {
+        return Err(CliError::refused("watch requires a strong bucket").hint(
+            "create one with `atoll bucket create NAME --kind strong`; `atoll bucket list` \
+                 shows the kinds",
+        ));
     }
     let mut waiting: FuturesUnordered<_> = args
         .keys
         .iter()
         .map(|key| next(key, client.watch(key.as_bytes(), args.since, &options), true))
         .collect();
-    let mut left = args.count;
+    let mut remaining = args.count;
     loop {
-        let heard = tokio::select! { biased;
-            heard = waiting.next() => heard,
+        let update = tokio::select! { biased;
+            update = waiting.next() => update,
             () = stdio::closed() => break,
         };
-        let Some((key, watch, was_live, found)) = heard else { break };
+        let Some((key, watch, was_live, found)) = update else { break };
         match &found {
             Ok(found) => {
                 if !was_live {
-                    output::warn(format_args!("`{key}` is followed again"));
+                    output::warn(format_args!("resumed watching `{key}`"));
                 }
                 show(key, found, format);
-                // a key that never had a value has nothing to tell
+                // do not run the command for a key that was never written
                 if let Some(command) = args.exec.as_ref().filter(|_| revisions(found).0 > 0) {
                     execute(command, cluster, key, found).await?;
                 }
-                left = left.map(|left| left - 1);
+                remaining = remaining.map(|remaining| remaining - 1);
             }
             Err(error) => {
-                let failed = receipt::failure(Asked::ReadAgreed, error);
+                let failed = receipt::failure(RequestClass::StrongRead, error);
                 if failed.exit.is_permanent() || error.is_access_denied() {
                     return Err(failed);
                 }
                 if was_live {
                     output::warn(format_args!(
-                        "`{key}` is not followed at the moment: {}",
-                        failed.what
+                        "cannot watch `{key}`, retrying: {}",
+                        failed.message
                     ));
                 }
             }
         }
-        if left == Some(0) || !stdio::is_open() {
+        if remaining == Some(0) || !stdio::is_open() {
             break;
         }
         waiting.push(next(key, watch, found.is_ok()));
@@ -120,27 +125,27 @@ pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()
     Ok(())
 }
 
-/// The next state of one key, with all that is needed to wait for the one after it.
+/// Waits for the next state of a key, and returns it with the arguments for the next call.
 async fn next<'a>(
-    key: &'a Name,
+    key: &'a ByteName,
     mut watch: Watch<'a>,
     was_live: bool,
-) -> (&'a Name, Watch<'a>, bool, Result<ReadReply, atoll_client::RequestError>) {
+) -> (&'a ByteName, Watch<'a>, bool, CliResult<ReadReply, atoll_client::RequestError>) {
     let found = watch.next().await;
     (key, watch, was_live, found)
 }
 
-fn show(key: &Name, found: &ReadReply, format: Format) {
+fn show(key: &ByteName, found: &ReadReply, format: OutputFormat) {
     let (revision, before) = revisions(found);
-    let Reading::Strong { value, .. } = &found.reading else { return };
+    let ReadValue::Strong { value, .. } = &found.reading else { return };
     match format {
-        Format::Json => output::json_line(&key::watched(key, found)),
-        Format::Plain => {
-            println!("{key}\t{revision}\t{before}\t{}", reading::in_a_line(&found.reading))
+        OutputFormat::Json => output::json_line(&key::watch_event(key, found)),
+        OutputFormat::Plain => {
+            println!("{key}\t{revision}\t{before}\t{}", reading::single_line(&found.reading))
         }
-        Format::Table => {
+        OutputFormat::Table => {
             let value = match value {
-                Some(value) => reading::shown(value).trim_end_matches('\n').to_owned(),
+                Some(value) => reading::display_value(value).trim_end_matches('\n').to_owned(),
                 None => "(no value)".into(),
             };
             println!("{key}  revision {revision} after {before}  {value}");
@@ -148,37 +153,39 @@ fn show(key: &Name, found: &ReadReply, format: Format) {
     }
 }
 
-/// The revision of a value, and the one that it has replaced.
+/// Returns the revision of a value and the revision that it replaced.
 fn revisions(found: &ReadReply) -> (u64, u64) {
-    let agreed = found.receipt.agreed.as_ref();
-    agreed.map_or((0, 0), |agreed| (agreed.revision, agreed.before.unwrap_or(0)))
+    let agreement = found.receipt.consensus.as_ref();
+    agreement
+        .map_or((0, 0), |agreement| (agreement.revision, agreement.previous_revision.unwrap_or(0)))
 }
 
 async fn execute(
     command: &str,
     cluster: Option<&str>,
-    key: &Name,
+    key: &ByteName,
     found: &ReadReply,
-) -> Result<()> {
-    let Reading::Strong { revision, value } = &found.reading else { return Ok(()) };
-    let failed =
-        |error| Failed::new(Exit::Other, format!("the shell cannot run `{command}`: {error}"));
+) -> CliResult<()> {
+    let ReadValue::Strong { revision, value } = &found.reading else { return Ok(()) };
+    let failed = |error| CliError::new(Exit::Other, format!("cannot run `{command}`: {error}"));
     let mut child = Command::new("sh")
         .args(["-c", command])
-        .envs(shell::ours(cluster))
+        .envs(shell::child_env(cluster))
         .env("ATOLL_KEY", key.to_string())
         .env("ATOLL_REVISION", revision.to_string())
         .env("ATOLL_DELETED", if value.is_none() { "1" } else { "0" })
         .stdin(Stdio::piped())
         .spawn()
         .map_err(failed)?;
-    let mut input = child.stdin.take().expect("it is piped");
-    // a command that does not want to read the value need not
+    let mut input = child.stdin.take().expect("stdin is piped");
+    // the command does not have to read its input
     let _ = input.write_all(value.as_deref().unwrap_or_default()).await;
     drop(input);
     let status = child.wait().await.map_err(failed)?;
     if !status.success() {
-        output::warn(format_args!("`{command}` ended with {status}; the next value runs it again"));
+        output::warn(format_args!(
+            "`{command}` failed ({status}); it will run again for the next value"
+        ));
     }
     Ok(())
 }

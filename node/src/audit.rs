@@ -1,8 +1,9 @@
-//! The audit log: what operators do, and who is refused.
+//! The audit log, which records operator actions and rejected requests.
 //!
-//! One JSON line each: who, from where, what, when, and what came of it; never a value, a key, or a secret. Each node writes down
-//! what it was asked itself, in its data directory. The file is readable by its owner only, and begins anew at
-//! [`BYTES_MAX`]; the one before it is kept.
+//! Each entry is one JSON line with the time, user, source address, action and outcome. It never
+//! contains a value, a key or a secret. Each node logs the requests that it received, in its data
+//! directory. The file is readable only by its owner and is rotated at [`BYTES_MAX`], keeping one
+//! previous file.
 //!
 //! ```text
 //! {"at":"2026-12-23T22:45:01.123Z","node":"n1","who":"operator","from":"10.0.0.9:50121","what":"revoke ann","outcome":"done"}
@@ -19,137 +20,165 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_ring::{Command, NodeId};
-use atoll_transport::Holder;
-use atoll_wire::{BucketId, Change, Envelope, Reply, Request, Role, bucket::Entry};
+use atoll_ring::{MembershipCommand, NodeId};
+use atoll_transport::CertificateHolder;
+use atoll_wire::{BucketId, Envelope, RegistryChange, Reply, Request, Role, bucket::RegistryEntry};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-/// Bytes of a file: about 80,000 lines.
+/// The size at which the file is rotated: about 80,000 lines.
 pub const BYTES_MAX: u64 = 16 << 20;
 
-/// Of one user so often a refusal is written down, with the number of those in between: nobody shall fill the file to hide
-/// something in it.
-const REFUSALS_EVERY: Duration = Duration::from_secs(10);
+/// The minimum interval between logged rejections of one user. Those in between are only counted,
+/// so that a user cannot flood the log to hide an entry.
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Users whose refusals are counted; then all begin anew.
-const REFUSED_MAX: usize = 1024;
+/// The maximum number of users with rejection counters. At the limit, all counters are reset.
+const TRACKED_USERS_MAX: usize = 1024;
 
-/// The file, and what stands in it only as a number.
+/// The audit log file and the counters of suppressed rejections.
 pub struct AuditLog {
     node: NodeId,
     path: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<AuditState>,
 }
 
-struct State {
+struct AuditState {
     file: File,
     bytes: u64,
-    refused: HashMap<u128, Refused>,
+    rejections: HashMap<u128, RejectionCounter>,
 }
 
-/// The last refusal of somebody that was written down, and how many came since.
-struct Refused {
+/// The time of a user's last logged rejection, and the number suppressed since.
+struct RejectionCounter {
     at: SystemTime,
-    since: u64,
+    suppressed: u64,
 }
 
 #[derive(Serialize)]
-struct Line<'a> {
+struct AuditEntry<'a> {
     at: String,
     node: String,
     who: &'a str,
-    /// Of the certificate.
+    /// The certificate's serial number.
     #[serde(skip_serializing_if = "String::is_empty")]
     serial: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<SocketAddr>,
     what: &'a str,
     outcome: &'a str,
-    /// So many more of the kind that were not written down.
+    /// The number of rejections suppressed since the previous entry.
     #[serde(skip_serializing_if = "is_zero")]
     more: u64,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
 impl AuditLog {
-    /// Goes on with the file, or begins it.
+    /// Opens the log for appending, creating it if needed.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// Fails if the file cannot be written.
     pub fn open(path: PathBuf, node: NodeId) -> io::Result<Self> {
         let file = open(&path)?;
-        let state = State { bytes: file.metadata()?.len(), file, refused: HashMap::new() };
+        let state = AuditState { bytes: file.metadata()?.len(), file, rejections: HashMap::new() };
         Ok(AuditLog { node, path, state: Mutex::new(state) })
     }
 
-    /// Somebody has done something, or tried to.
-    pub(crate) fn done(&self, who: &Holder, from: Option<SocketAddr>, what: &str, reply: &Reply) {
+    /// Logs a request and its outcome.
+    pub(crate) fn record_request(
+        &self,
+        holder: &CertificateHolder,
+        from: Option<SocketAddr>,
+        action: &str,
+        reply: &Reply,
+    ) {
         let outcome = match reply {
             Reply::Failed(failure) => failure.to_string(),
             _ => "done".into(),
         };
-        self.write(who, from, what, &outcome, 0);
+        self.write(holder, from, action, &outcome, 0);
     }
 
-    /// Another node has said something that was taken over.
-    pub(crate) fn told(&self, who: &Holder, from: Option<SocketAddr>, what: &str) {
-        self.write(who, from, what, "done", 0);
+    /// Logs a change that was received from another node and applied.
+    pub(crate) fn record_gossip(
+        &self,
+        holder: &CertificateHolder,
+        from: Option<SocketAddr>,
+        action: &str,
+    ) {
+        self.write(holder, from, action, "done", 0);
     }
 
-    /// Somebody was refused.
-    pub(crate) fn refused(&self, who: &Holder, from: Option<SocketAddr>, what: &str, why: &str) {
+    /// Logs a rejection, subject to the rate limit.
+    pub(crate) fn record_rejection(
+        &self,
+        holder: &CertificateHolder,
+        from: Option<SocketAddr>,
+        action: &str,
+        reason: &str,
+    ) {
         let now = SystemTime::now();
-        let more = {
-            let refused = &mut self.state.lock().refused;
-            if refused.len() >= REFUSED_MAX && !refused.contains_key(&who.id) {
-                refused.clear();
+        let suppressed = {
+            let rejections = &mut self.state.lock().rejections;
+            if rejections.len() >= TRACKED_USERS_MAX && !rejections.contains_key(&holder.id) {
+                rejections.clear();
             }
-            match refused.get_mut(&who.id) {
-                Some(last) if now.duration_since(last.at).is_ok_and(|ago| ago < REFUSALS_EVERY) => {
-                    last.since += 1;
+            match rejections.get_mut(&holder.id) {
+                Some(last)
+                    if now
+                        .duration_since(last.at)
+                        .is_ok_and(|ago| ago < REJECTION_LOG_INTERVAL) =>
+                {
+                    last.suppressed += 1;
                     return;
                 }
                 last => {
-                    let more = last.map_or(0, |last| last.since);
-                    refused.insert(who.id, Refused { at: now, since: 0 });
-                    more
+                    let suppressed = last.map_or(0, |last| last.suppressed);
+                    rejections.insert(holder.id, RejectionCounter { at: now, suppressed: 0 });
+                    suppressed
                 }
             }
         };
-        self.write(who, from, what, why, more);
+        self.write(holder, from, action, reason, suppressed);
     }
 
-    fn write(&self, who: &Holder, from: Option<SocketAddr>, what: &str, outcome: &str, more: u64) {
-        let serial = if who.serial.0 == 0 { String::new() } else { who.serial.to_string() };
-        let line = Line {
+    fn write(
+        &self,
+        holder: &CertificateHolder,
+        from: Option<SocketAddr>,
+        action: &str,
+        outcome: &str,
+        suppressed: u64,
+    ) {
+        let serial = if holder.serial.0 == 0 { String::new() } else { holder.serial.to_string() };
+        let line = AuditEntry {
             at: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
             node: self.node.to_string(),
-            who: &who.name,
+            who: &holder.name,
             serial,
             from,
-            what,
+            what: action,
             outcome,
-            more,
+            more: suppressed,
         };
-        let mut line = serde_json::to_vec(&line).expect("plain data");
+        let mut line = serde_json::to_vec(&line).expect("an audit entry is always serializable");
         line.push(b'\n');
         let mut state = self.state.lock();
         if let Err(error) = self.append(&mut state, &line) {
-            tracing::warn!(%error, file = %self.path.display(), "the audit log cannot be written");
+            tracing::warn!(%error, file = %self.path.display(), "cannot write the audit log");
         }
     }
 
-    fn append(&self, state: &mut State, line: &[u8]) -> io::Result<()> {
+    fn append(&self, state: &mut AuditState, line: &[u8]) -> io::Result<()> {
         if state.bytes + line.len() as u64 > BYTES_MAX {
             fs::rename(&self.path, self.path.with_extension("1.jsonl"))?;
             (state.file, state.bytes) = (open(&self.path)?, 0);
         }
-        state.file.write_all(line)?; // one call: a line is whole or not there
+        state.file.write_all(line)?; // A single write, so that lines are not split.
         state.bytes += line.len() as u64;
         Ok(())
     }
@@ -159,35 +188,34 @@ fn open(path: &Path) -> io::Result<File> {
     fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
 
-/// What a request does, if that belongs into the audit log. `known` looks up a bucket.
-pub(crate) fn deed(
+/// Describes a request for the audit log, or returns `None` if it is not audited. `lookup` finds a
+/// bucket.
+pub(crate) fn describe_action(
     envelope: &Envelope,
     request: &Request,
-    known: impl Fn(BucketId) -> Option<Arc<Entry>>,
+    lookup: impl Fn(BucketId) -> Option<Arc<RegistryEntry>>,
 ) -> Option<String> {
-    let name = |bucket: &BucketId| match known(*bucket) {
+    let name = |bucket: &BucketId| match lookup(*bucket) {
         Some(entry) => entry.definition.name.to_string(),
         None => bucket.to_string(),
     };
     Some(match request {
-        Request::Propose(asked) => match postcard::from_bytes::<Command>(&asked.command) {
+        Request::Propose(body) => match postcard::from_bytes::<MembershipCommand>(&body.command) {
             Ok(command) => command.to_string(),
             Err(_) => "change the ring".into(),
         },
         _ if envelope.role == Role::Node => return None,
-        Request::BucketChange(asked) => match &asked.change {
-            Change::Create(wanted) => format!("create bucket {}", wanted.name),
-            Change::Alter(bucket, _) => format!("alter bucket {}", name(bucket)),
-            Change::Drop(bucket) => format!("drop bucket {}", name(bucket)),
-            Change::Access(change) => change.to_string(),
-            Change::Join => return None,
+        Request::BucketChange(body) => match &body.change {
+            RegistryChange::Create(spec) => format!("create bucket {}", spec.name),
+            RegistryChange::Alter(bucket, _) => format!("alter bucket {}", name(bucket)),
+            RegistryChange::Drop(bucket) => format!("drop bucket {}", name(bucket)),
+            RegistryChange::Access(change) => change.to_string(),
+            RegistryChange::Join => return None,
         },
-        Request::Faults(asked) if asked.list.is_some() => "break on purpose".into(),
-        Request::RepairRun(asked) if asked.accept_loss => {
-            "accept what is left of damaged keys".into()
-        }
+        Request::Faults(body) if body.list.is_some() => "inject faults".into(),
+        Request::RepairRun(body) if body.accept_loss => "accept data loss for corrupt keys".into(),
         Request::Dump(_) => "dump raw states".into(),
-        Request::Backup(asked) if asked.step == atoll_wire::BackupStep::Prepare => "back up".into(),
+        Request::Backup(body) if body.step == atoll_wire::BackupStep::Prepare => "back up".into(),
         _ => return None,
     })
 }
@@ -202,28 +230,30 @@ mod tests {
 
     fn lines(path: &Path) -> Vec<serde_json::Value> {
         let text = fs::read_to_string(path).expect("written");
-        text.lines().map(|line| serde_json::from_str(line).expect("a whole line")).collect()
+        text.lines().map(|line| serde_json::from_str(line).expect("a complete line")).collect()
     }
 
-    /// Each deed is a line; of refusals one, and then how many there were.
+    /// Every action is logged, but repeated rejections produce a single entry.
     #[test]
-    fn refusals_do_not_hide_deeds() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("audit.jsonl");
+    fn repeated_rejections_are_rate_limited() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("audit.jsonl");
         let log = AuditLog::open(path.clone(), NodeId(1)).expect("writable");
-        let (ann, eve) =
-            (Holder::named("ann", Roles::default()), Holder::named("eve", Roles::default()));
+        let (ann, eve) = (
+            CertificateHolder::named("ann", Roles::default()),
+            CertificateHolder::named("eve", Roles::default()),
+        );
         for _ in 0..1000 {
-            log.refused(&eve, None, "write", "eve may not");
+            log.record_rejection(&eve, None, "write", "eve may not");
         }
-        log.done(
+        log.record_request(
             &ann,
             None,
             "revoke eve",
-            &Reply::BucketChanged(atoll_wire::BucketChanged {
+            &Reply::BucketChanged(atoll_wire::BucketChangeReply {
                 bucket: atoll_wire::BucketId([0; 16]),
                 changed: true,
-                known: Vec::new(),
+                acknowledged: Vec::new(),
                 missing: Vec::new(),
             }),
         );
@@ -240,18 +270,22 @@ mod tests {
         assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
     }
 
-    /// The file begins anew when it is full, and the one before it is kept.
     #[test]
-    fn it_has_a_bound() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("audit.jsonl");
+    fn full_log_is_rotated() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("audit.jsonl");
         fs::write(&path, vec![b' '; usize::try_from(BYTES_MAX - 10).expect("small")])
             .expect("writable");
         let log = AuditLog::open(path.clone(), NodeId(1)).expect("writable");
-        log.refused(&Holder::named("eve", Roles::default()), None, "write", "no");
+        log.record_rejection(
+            &CertificateHolder::named("eve", Roles::default()),
+            None,
+            "write",
+            "no",
+        );
         assert_eq!(lines(&path).len(), 1);
         assert_eq!(
-            fs::metadata(folder.path().join("audit.1.jsonl")).expect("kept").len(),
+            fs::metadata(dir.path().join("audit.1.jsonl")).expect("kept").len(),
             BYTES_MAX - 10
         );
     }

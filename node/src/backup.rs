@@ -12,15 +12,17 @@
 //! | [`mod@verify`] | offline verification |
 //! | [`mod@restore`] | creating a data directory from a backup |
 //!
-//! Rows are read on a blocking thread, so requests do not wait for them. While clients are served,
-//! pages are small and are spaced out (`REST_PER_PAGE`). Until the backup ends, the engine retains
-//! overwritten and deleted rows.
+//! Rows are read on a blocking thread, so requests do not wait for them. While the node is serving
+//! clients, pages are small and throttled (`THROTTLE_FACTOR`). Until the backup ends, the engine
+//! retains overwritten and deleted rows.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_antientropy::Kind;
 use atoll_ring::Token;
-use atoll_wire::{Ack, Backup, BackupPage, BackupStatus, BackupStep, ErrorCode, Failure, Reply};
+use atoll_wire::{
+    AckLevel, BackupPage, BackupRequest, BackupStatus, BackupStep, ErrorCode, Failure, Reply,
+};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{
@@ -35,16 +37,16 @@ use crate::{
         strong::{is_strong, owner},
     },
     request::{activity::Activity, failed},
-    storage::{Snapshot, Space, guard::RowRange, rows},
+    storage::{Keyspace, StoreSnapshot, guard::RowRange, rows},
     threads::Scope,
 };
 
 pub mod coverage;
 pub mod cut;
 pub mod file;
+pub mod min_revision;
 pub mod restore;
 pub mod restore_access;
-pub mod revision_floor;
 mod scan;
 pub mod set;
 pub mod verify;
@@ -52,33 +54,36 @@ pub mod verify;
 /// The longest pause of commits that a node grants.
 pub const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Bytes of a page, unless a single row has more.
+/// The maximum size of a page, unless a single row is larger.
 const PAGE_BYTES: usize = 512 << 10;
 
-/// The same while clients are served: a page is encrypted in one go, and fits on a lane.
+/// The page size while the node is serving clients. Such a page is encrypted in one step and fits
+/// on a channel.
 const BUSY_PAGE_BYTES: usize = 56 << 10;
 
-/// Between two pages while clients are served a node rests so many times as long as the page has taken, so that a backup costs
-/// it a tenth of its time at most. Where cores are scarce a page takes longer, and so does the rest.
-const REST_PER_PAGE: u32 = 10;
+/// While serving clients, a node sleeps between pages for this multiple of the time that the page
+/// took, so that a backup uses at most a tenth of its time. When CPU is scarce, pages take longer
+/// and so do the pauses.
+const THROTTLE_FACTOR: u32 = 10;
 
-/// The shortest and the longest rest: at most four megabytes per second, and at least 200 KB.
-const REST: (Duration, Duration) = (Duration::from_millis(14), Duration::from_millis(250));
+/// The minimum and maximum sleep between pages, which give a rate between 200 KB/s and 4 MB/s.
+const THROTTLE_DELAY: (Duration, Duration) =
+    (Duration::from_millis(14), Duration::from_millis(250));
 
 /// A snapshot is discarded after this time without a request, because it occupies disk space.
-const SILENT_MAX: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The backup of this node that is in progress, if any.
 pub(crate) struct Backups {
     replica: Arc<LocalReplica>,
     activity: Arc<Activity>,
-    session: Mutex<Option<Session>>,
+    session: Mutex<Option<BackupSession>>,
     /// Serializes the steps.
-    turn: Semaphore,
+    step_lock: Semaphore,
 }
 
 /// A snapshot and the progress of its transfer.
-struct Session {
+struct BackupSession {
     backup: u128,
     attempt: u32,
     /// Dropping this resumes commits.
@@ -88,16 +93,19 @@ struct Session {
     /// True if the store was still unchanged when the client resumed it.
     is_confirmed: bool,
     /// `None` after the last page.
-    snapshot: Option<Arc<dyn Snapshot>>,
-    cursor: scan::Cursor,
+    snapshot: Option<Arc<dyn StoreSnapshot>>,
+    cursor: scan::SnapshotCursor,
     /// The number and contents of the last page, which the client may request again.
     last: (u32, BackupPage),
     last_request: Instant,
 }
 
 /// Performs one step of a backup.
-pub(crate) async fn answer(backups: Arc<Backups>, Backup { backup, step }: Backup) -> Reply {
-    let _turn = backups.turn.acquire().await.expect("it is never closed");
+pub(crate) async fn handle_step(
+    backups: Arc<Backups>,
+    BackupRequest { backup, step }: BackupRequest,
+) -> Reply {
+    let _permit = backups.step_lock.acquire().await.expect("it is never closed");
     let page = match step {
         BackupStep::Prepare => backups.prepare(backup).await,
         BackupStep::Pause { attempt, limit_ms } => {
@@ -116,15 +124,15 @@ pub(crate) async fn answer(backups: Arc<Backups>, Backup { backup, step }: Backu
 
 impl Backups {
     pub(crate) fn new(replica: Arc<LocalReplica>, activity: Arc<Activity>) -> Self {
-        Backups { replica, activity, session: Mutex::default(), turn: Semaphore::new(1) }
+        Backups { replica, activity, session: Mutex::default(), step_lock: Semaphore::new(1) }
     }
 
     async fn prepare(&self, backup: u128) -> Result<BackupPage, Failure> {
         self.check_no_other_backup(backup)?;
         let page = self.status(self.replica.cluster.view().epoch().0);
         // The status may depend on repairs that are only queued. The snapshot must contain them.
-        let applied = self.replica.disk.all_queued(Ack::Written).done().await;
-        applied.map_err(|error| replica::stopping(&error))?;
+        let applied = self.replica.disk.all_queued(AckLevel::Written).done().await;
+        applied.map_err(|error| replica::storage_failure(&error))?;
         Ok(page)
     }
 
@@ -139,7 +147,10 @@ impl Backups {
         {
             let mut session = self.session.lock();
             // A repeated or delayed request must not replace the snapshot.
-            if session.as_ref().is_some_and(|own| own.backup == backup && own.attempt >= attempt) {
+            if session
+                .as_ref()
+                .is_some_and(|current| current.backup == backup && current.attempt >= attempt)
+            {
                 return Ok(());
             }
             *session = None;
@@ -153,14 +164,14 @@ impl Backups {
                 drop(guard);
             });
         }
-        *self.session.lock() = Some(Session {
+        *self.session.lock() = Some(BackupSession {
             backup,
             attempt,
             resume: Some(resume),
             applied_groups,
             is_confirmed: false,
             snapshot: Some(snapshot),
-            cursor: scan::Cursor::default(),
+            cursor: scan::SnapshotCursor::default(),
             last: (0, BackupPage::default()),
             last_request: self.replica.clock.now(),
         });
@@ -185,9 +196,9 @@ impl Backups {
         }
         // A view is stored before it is published, so the snapshot's epoch lies between the
         // published epoch that `prepare` reported and this one.
-        let stored = disk.get(Space::Meta, &Bytes::from_static(rows::VIEW));
-        let view = stored.map_err(|error| replica::stopping(&error))?;
-        Ok(self.status(view.as_ref().and_then(file::view_of).map_or(0, |view| view.epoch().0)))
+        let stored = disk.get(Keyspace::Meta, &Bytes::from_static(rows::VIEW));
+        let view = stored.map_err(|error| replica::storage_failure(&error))?;
+        Ok(self.status(view.as_ref().and_then(file::decode_view).map_or(0, |view| view.epoch().0)))
     }
 
     async fn page(&self, backup: u128, number: u32) -> Result<BackupPage, Failure> {
@@ -198,9 +209,9 @@ impl Backups {
         if number == last.0 && number > 0 {
             return Ok(last.1);
         }
-        let snapshot = snapshot.filter(|_| number == last.0 + 1).ok_or_else(unknown)?;
-        let (replica, began) = (&self.replica, self.replica.clock.now());
-        let is_busy = self.activity.is_busy(began);
+        let snapshot = snapshot.filter(|_| number == last.0 + 1).ok_or_else(no_snapshot)?;
+        let (replica, started) = (&self.replica, self.replica.clock.now());
+        let is_busy = self.activity.is_busy(started);
         let bytes_max = if is_busy { BUSY_PAGE_BYTES } else { PAGE_BYTES };
         let read = move || (cursor.next_rows(&*snapshot, bytes_max), cursor);
         let (found, cursor) = replica.disk.run_blocking(read).await;
@@ -209,23 +220,24 @@ impl Backups {
             Failure::refused(ErrorCode::Corrupt, format!("cannot read the snapshot: {}", error.0))
         })?;
         let mut page =
-            BackupPage { ends: cursor.is_at_end(), ..BackupPage::default() }.with(&found);
-        for damaged in found.iter().filter(|row| row.space == Space::Quarantine as u8) {
+            BackupPage { is_last: cursor.is_at_end(), ..BackupPage::default() }.with_rows(&found);
+        for damaged in found.iter().filter(|row| row.space == Keyspace::Quarantine as u8) {
             let Some(partition) = rows::partition_of_data(&damaged.row) else { continue };
-            if is_strong(replica, buckets::of_row(&damaged.row)) {
+            if is_strong(replica, buckets::bucket_of_row(&damaged.row)) {
                 page.status.mark_incomplete(partition.0);
             }
-            // Reading the live row starts its repair if the scan was the first to find the damage.
+            // Reading the live row starts its repair if the scan was the first to find the
+            // corruption.
             drop(replica::read(replica, &damaged.row));
         }
         self.with_session(backup, |session| {
             (session.cursor, session.last) = (cursor, (number, page.clone()));
-            session.snapshot.take_if(|_| page.ends);
+            session.snapshot.take_if(|_| page.is_last);
             Some(())
         })?;
         if is_busy {
-            let rest = (replica.clock.now() - began) * REST_PER_PAGE;
-            tokio::time::sleep(rest.clamp(REST.0, REST.1)).await;
+            let delay = (replica.clock.now() - started) * THROTTLE_FACTOR;
+            tokio::time::sleep(delay.clamp(THROTTLE_DELAY.0, THROTTLE_DELAY.1)).await;
         }
         Ok(page)
     }
@@ -246,41 +258,43 @@ impl Backups {
         };
         for ((n, _), bucket) in buckets.into_iter().filter(|((_, is_strong), _)| *is_strong) {
             for partition in view.partitions().all() {
-                // No key is empty, so this row stands for the partition as a whole.
+                // No key is empty, so this row represents the entire partition.
                 let row = rows::data(partition, Token(0), bucket, b"");
                 if view.owners(partition).first(n).contains(replica.cluster.id)
                     && (!owner::may_vote(replica, &row)
-                        || replica.quarantine.has_range(&RowRange::of_partition(partition), n))
+                        || replica.quarantine.has_range(&RowRange::for_partition(partition), n))
                 {
                     status.mark_incomplete(partition.0);
                 }
             }
         }
-        let rows_in_all = scan::ORDER.iter().map(|space| replica.disk.rows(*space)).sum();
-        BackupPage { rows_in_all, status, ..BackupPage::default() }
+        let total_rows = scan::ORDER.iter().map(|space| replica.disk.rows(*space)).sum();
+        BackupPage { total_rows, status, ..BackupPage::default() }
     }
 
     /// Applies `step` to the session of this backup. Fails if there is none or `step` refuses it.
     fn with_session<T>(
         &self,
         backup: u128,
-        step: impl FnOnce(&mut Session) -> Option<T>,
+        step: impl FnOnce(&mut BackupSession) -> Option<T>,
     ) -> Result<T, Failure> {
         let mut session = self.session.lock();
-        let session = session.as_mut().filter(|own| own.backup == backup).ok_or_else(unknown)?;
+        let session =
+            session.as_mut().filter(|current| current.backup == backup).ok_or_else(no_snapshot)?;
         session.last_request = self.replica.clock.now();
-        step(session).ok_or_else(unknown)
+        step(session).ok_or_else(no_snapshot)
     }
 
     fn check_no_other_backup(&self, backup: u128) -> Result<(), Failure> {
-        let is_other = |session: &Session| session.backup != backup && session.snapshot.is_some();
+        let is_other =
+            |session: &BackupSession| session.backup != backup && session.snapshot.is_some();
         if !self.session.lock().as_ref().is_some_and(is_other) {
             return Ok(());
         }
         let detail = format!(
-            "another backup of {} is under way; one that was interrupted is forgotten after {} s",
+            "another backup of {} is in progress; an interrupted backup is discarded after {} s",
             self.replica.cluster.id,
-            SILENT_MAX.as_secs()
+            IDLE_TIMEOUT.as_secs()
         );
         Err(Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::Overloaded, detail) })
     }
@@ -289,8 +303,8 @@ impl Backups {
     async fn discard_when_abandoned(self: Arc<Self>, backup: u128, attempt: u32) {
         loop {
             let deadline = match &*self.session.lock() {
-                Some(own) if (own.backup, own.attempt) == (backup, attempt) => {
-                    own.last_request + SILENT_MAX
+                Some(current) if (current.backup, current.attempt) == (backup, attempt) => {
+                    current.last_request + IDLE_TIMEOUT
                 }
                 Some(_) | None => return,
             };
@@ -303,7 +317,7 @@ impl Backups {
     }
 }
 
-fn unknown() -> Failure {
+fn no_snapshot() -> Failure {
     let detail = "the node has no snapshot for this step of the backup; it may have restarted or \
                   discarded an idle snapshot. Start a new backup";
     Failure::refused(ErrorCode::Malformed, detail)

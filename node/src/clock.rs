@@ -1,7 +1,8 @@
-//! Time, passed in. `Instant::now()` and `SystemTime::now()` have their home here.
+//! The clock abstraction, which wraps `Instant::now()` and `SystemTime::now()`.
 //!
-//! Two clocks: one that only moves forward, for deadlines and round trips, and the wall's, which may jump and decides
-//! nothing. Both implementations read the first from tokio, so on a paused runtime time is virtual.
+//! The monotonic clock is used for deadlines and round trips. The wall clock may jump and is not
+//! relied on for ordering. All implementations read the monotonic clock from Tokio, so time is
+//! virtual on a paused runtime.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicI64, Ordering},
@@ -10,17 +11,16 @@ use std::{
 
 use tokio::{runtime::Handle, time::Instant};
 
-/// What time it is.
+/// A source of time.
 pub trait Clock: Send + Sync {
-    /// A clock that never goes back.
+    /// Returns the monotonic time.
     fn now(&self) -> Instant;
 
-    /// Milliseconds since 1970 by the wall clock, which may jump.
+    /// Returns the wall clock time in milliseconds since 1970. It may jump.
     fn wall_ms(&self) -> u64;
 
-    /// How long a thread of the caller's runtime has worked since that began, on average. The rest of the time it had nothing
-    /// to do.
-    fn worked(&self) -> Duration;
+    /// Returns the average busy time per worker thread since the current runtime started.
+    fn busy_time(&self) -> Duration;
 }
 
 /// Sleeps until `deadline`, or forever if there is none.
@@ -44,21 +44,22 @@ impl Clock for SystemClock {
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    fn worked(&self) -> Duration {
+    fn busy_time(&self) -> Duration {
         let metrics = Handle::current().metrics();
-        let each = (0..metrics.num_workers()).map(|at| metrics.worker_total_busy_duration(at));
-        each.sum::<Duration>() / metrics.num_workers() as u32
+        let per_worker =
+            (0..metrics.num_workers()).map(|worker| metrics.worker_total_busy_duration(worker));
+        per_worker.sum::<Duration>() / metrics.num_workers() as u32
     }
 }
 
-/// The machine's clocks, with a wall clock that somebody has set wrong.
+/// The machine's clocks, with an adjustable wall clock offset.
 #[derive(Default)]
 pub struct SkewedClock {
     ahead_ms: AtomicI64,
 }
 
 impl SkewedClock {
-    /// The wall clock shows so much more than the machine's from now on; negative: less, zero: the same.
+    /// Sets the wall clock offset in milliseconds. Negative values set it behind.
     pub fn set_ahead(&self, ms: i64) {
         self.ahead_ms.store(ms, Ordering::Relaxed);
     }
@@ -73,47 +74,48 @@ impl Clock for SkewedClock {
         SystemClock.wall_ms().saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed))
     }
 
-    fn worked(&self) -> Duration {
-        SystemClock.worked()
+    fn busy_time(&self) -> Duration {
+        SystemClock.busy_time()
     }
 }
 
-/// A wall clock that starts where it is told, follows the runtime's time, and can be made to jump and to drift.
+/// A wall clock that starts at a given time, follows the runtime's time, and can jump and drift.
 pub struct SimulatedClock {
     started: Instant,
     wall_ms_at_start: u64,
-    /// Milliseconds that it was put forward or back, all in all.
+    /// The sum of all jumps in milliseconds.
     jumped_ms: AtomicI64,
-    /// Millionths by which it is too fast.
+    /// The drift rate in parts per million.
     drift_ppm: AtomicI64,
-    never_rests: AtomicBool,
+    always_busy: AtomicBool,
 }
 
 impl SimulatedClock {
-    /// Starts now, with this on the wall.
+    /// Creates a clock that currently shows `wall_ms`.
     pub fn starting_at(wall_ms: u64) -> Self {
         SimulatedClock {
             started: Instant::now(),
             wall_ms_at_start: wall_ms,
             jumped_ms: AtomicI64::new(0),
             drift_ppm: AtomicI64::new(0),
-            never_rests: AtomicBool::new(false),
+            always_busy: AtomicBool::new(false),
         }
     }
 
-    /// Somebody puts the wall clock forward, or back.
+    /// Moves the wall clock forward, or backward if `by_ms` is negative.
     pub fn jump(&self, by_ms: i64) {
         self.jumped_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
-    /// From its start on the wall clock has been too fast by so many millionths, or too slow.
+    /// Sets the drift rate in parts per million. It applies retroactively from the clock's start.
     pub fn drift(&self, ppm: i64) {
         self.drift_ppm.store(ppm, Ordering::Relaxed);
     }
 
-    /// Work takes no virtual time. From now on, or no longer, the machine's thread claims never to have had a moment's rest.
-    pub fn never_rests(&self, never: bool) {
-        self.never_rests.store(never, Ordering::Relaxed);
+    /// Sets whether the runtime is reported as fully busy. Otherwise it appears idle, because work
+    /// takes no virtual time.
+    pub fn set_always_busy(&self, is_busy: bool) {
+        self.always_busy.store(is_busy, Ordering::Relaxed);
     }
 }
 
@@ -125,12 +127,12 @@ impl Clock for SimulatedClock {
     fn wall_ms(&self) -> u64 {
         let since = i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX);
         let drifted = since / 1000 * self.drift_ppm.load(Ordering::Relaxed) / 1000;
-        let off = since + drifted + self.jumped_ms.load(Ordering::Relaxed);
-        self.wall_ms_at_start.saturating_add_signed(off)
+        let offset_ms = since + drifted + self.jumped_ms.load(Ordering::Relaxed);
+        self.wall_ms_at_start.saturating_add_signed(offset_ms)
     }
 
-    fn worked(&self) -> Duration {
-        match self.never_rests.load(Ordering::Relaxed) {
+    fn busy_time(&self) -> Duration {
+        match self.always_busy.load(Ordering::Relaxed) {
             true => self.started.elapsed(),
             false => Duration::ZERO,
         }

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_antientropy::Secret;
+use atoll_antientropy::ClusterSecret;
 use atoll_ring::{Epoch, MemberState, NodeId, Partitions, Token, View};
 use atoll_transport::Transport;
 use atoll_wire::{BucketId, Envelope, Request, Role, limits::TIMEOUT_MS_MAX};
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::{
     clock::Clock,
-    storage::{StoreError, commit::Disk},
+    storage::{StoreError, commit::CommitQueue},
     tasks::Tasks,
     threads::Scope,
 };
@@ -30,35 +30,35 @@ pub(crate) mod restart_fence;
 pub(crate) mod starts;
 pub(crate) mod view_confirmation;
 
-use authorization::Stranded;
-use batch::Batches;
+use authorization::Isolated;
+use batch::BatchQueues;
 use catch_up::CatchUp;
 use failure_detector::FailureDetector;
 use hybrid_clock::HybridClock;
 use restart_fence::RestartFence;
-use starts::Starts;
+use starts::PeerStarts;
 use view_confirmation::ViewConfirmation;
 
 /// The cluster as seen from this node.
 pub(crate) struct Cluster {
     /// This node's ID.
     pub(crate) id: NodeId,
-    pub(crate) secret: Secret,
+    pub(crate) secret: ClusterSecret,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) tasks: Arc<Tasks>,
-    disk: Arc<Disk>,
+    disk: Arc<CommitQueue>,
     view: RwLock<Arc<View>>,
     /// The same in all views.
     partitions: Partitions,
     pub(crate) view_confirmation: ViewConfirmation,
     pub(crate) catch_up: CatchUp,
     pub(crate) failure_detector: FailureDetector,
-    pub(crate) starts: Starts,
+    pub(crate) starts: PeerStarts,
     pub(crate) restart_fence: RestartFence,
     pub(crate) hybrid_clock: HybridClock,
-    stranded: Stranded,
-    batches: Batches,
+    isolated: Isolated,
+    batches: BatchQueues,
 }
 
 impl Cluster {
@@ -68,9 +68,9 @@ impl Cluster {
         id: NodeId,
         start_id: u64,
         view: Arc<View>,
-        secret: Secret,
+        secret: ClusterSecret,
         transport: Arc<dyn Transport>,
-        disk: Arc<Disk>,
+        disk: Arc<CommitQueue>,
         clock: Arc<dyn Clock>,
         clock_bound: Duration,
         tasks: Arc<Tasks>,
@@ -83,20 +83,20 @@ impl Cluster {
             transport,
             tasks,
             partitions: view.partitions(),
-            starts: Starts::open(disk.clone())?,
+            starts: PeerStarts::open(disk.clone())?,
             restart_fence: RestartFence::new(start_id),
             view_confirmation: ViewConfirmation::open(&disk)?,
             catch_up: CatchUp::default(),
-            failure_detector: FailureDetector::of(members.filter(|other| *other != id)),
+            failure_detector: FailureDetector::new(members.filter(|other| *other != id)),
             hybrid_clock: HybridClock::new(clock_bound),
-            stranded: Stranded::default(),
-            batches: Batches::default(),
+            isolated: Isolated::default(),
+            batches: BatchQueues::default(),
             disk,
             view: RwLock::new(view),
         })
     }
 
-    /// The present view.
+    /// Returns the current view.
     pub(crate) fn view(&self) -> Arc<View> {
         self.view.read().clone()
     }
@@ -107,19 +107,21 @@ impl Cluster {
         std::mem::replace(&mut *self.view.write(), next)
     }
 
-    /// Every other member.
+    /// Returns the IDs of all other members.
     pub(crate) fn others(&self) -> Vec<NodeId> {
         let members = self.view().members().to_vec();
         members.into_iter().map(|member| member.id).filter(|other| *other != self.id).collect()
     }
 
-    /// Returns how many of the other members have acknowledged this node's start, and how many
-    /// there are. Members that were declared dead are left out.
+    /// Returns the number of other members that have acknowledged this node's start, and the total
+    /// number of other members. Members that were declared dead are excluded.
     pub(crate) fn start_acknowledgements(&self) -> (usize, usize) {
         let view = self.view();
         let members = view.members().iter();
-        let others = members.filter(|it| it.id != self.id && it.state != MemberState::Dead);
-        let acknowledged = others.clone().filter(|it| self.starts.is_acknowledged_by(it.id));
+        let others =
+            members.filter(|member| member.id != self.id && member.state != MemberState::Dead);
+        let acknowledged =
+            others.clone().filter(|member| self.starts.is_acknowledged_by(member.id));
         (acknowledged.count(), others.count())
     }
 
@@ -129,62 +131,62 @@ impl Cluster {
         2 * (acknowledged + 1) > others + 1
     }
 
-    /// Looks whether the view is known to be new enough by now.
+    /// Marks the view as confirmed if it is now known to be recent enough.
     pub(crate) fn confirm_view(&self) {
         if let Some(write) = self.view_confirmation.confirm(self.id, &self.view()) {
-            self.disk.along(write);
+            self.disk.piggyback(write);
         }
     }
 
-    /// A peer has spoken, and said which view it has.
-    pub(crate) fn heard_epoch(&self, peer: NodeId, epoch: Epoch) {
+    /// Handles the epoch in a message from a peer.
+    pub(crate) fn on_peer_epoch(&self, peer: NodeId, epoch: Epoch) {
         if !self.view_confirmation.is_confirmed() {
-            self.view_confirmation.heard(peer, epoch);
+            self.view_confirmation.observe_epoch(peer, epoch);
             self.confirm_view();
         }
-        if epoch > self.view().epoch() && authorization::is_believed(self, peer) {
-            self.catch_up.behind(peer, epoch);
+        if epoch > self.view().epoch() && authorization::is_trusted_view_source(self, peer) {
+            self.catch_up.on_newer_epoch(peer, epoch);
         }
     }
 
-    /// The scope in which a key is worked on.
+    /// Returns the scope in which a key is processed.
     pub(crate) fn scope_of(&self, bucket: BucketId, key: &[u8]) -> Scope {
-        Scope::Partition(self.partitions.of(Token::of(&bucket.0, key)))
+        Scope::Partition(self.partitions.for_token(Token::for_key(&bucket.0, key)))
     }
 
-    /// What the steps of a request need to themselves.
+    /// Returns the scope that a request's handler must hold.
     pub(crate) fn scope_of_request(&self, bucket: BucketId, request: &Request) -> Scope {
         match request {
-            Request::Get(asked) => self.scope_of(bucket, &asked.key),
-            Request::Write(asked) => self.scope_of(bucket, &asked.key),
-            Request::StrongWrite(asked) => self.scope_of(bucket, &asked.write.key),
-            Request::Fetch(asked) => self.scope_of(bucket, &asked.key),
-            Request::Replicate(asked) => self.scope_of(bucket, &asked.key),
-            // each of their keys enters its own
+            Request::Get(body) => self.scope_of(bucket, &body.key),
+            Request::Write(body) => self.scope_of(bucket, &body.key),
+            Request::StrongWrite(body) => self.scope_of(bucket, &body.write.key),
+            Request::Fetch(body) => self.scope_of(bucket, &body.key),
+            Request::Replicate(body) => self.scope_of(bucket, &body.key),
+            // Each of their keys enters its own scope.
             Request::Batch(_) | Request::Many(_) | Request::Transact(_) => Scope::Shared,
-            // they change nothing, and anybody may ask at any rate
-            Request::View(_) | Request::Status(_) | Request::Legs(_) => Scope::Shared,
+            // These are read-only and can be sent by any peer at any rate.
+            Request::View(_) | Request::Status(_) | Request::HopLatencies(_) => Scope::Shared,
             _ => Scope::Node,
         }
     }
 
-    /// The envelope of a message of ours about the default bucket.
+    /// Returns an envelope for an internode request on the default bucket.
     pub(crate) fn envelope(&self, deadline: Instant, operation: u128) -> Envelope {
         let bucket = BucketId::default_bucket(self.view().bucket_n());
         self.envelope_for(deadline, operation, bucket)
     }
 
-    /// The envelope of a message of ours, with the time that is left now.
+    /// Returns an envelope for an internode request, with the time remaining until `deadline`.
     pub(crate) fn envelope_for(
         &self,
         deadline: Instant,
         operation: u128,
         bucket: BucketId,
     ) -> Envelope {
-        let left = deadline.saturating_duration_since(self.clock.now());
+        let remaining = deadline.saturating_duration_since(self.clock.now());
         Envelope {
             epoch: self.view().epoch(),
-            left_ms: u32::try_from(left.as_millis()).unwrap_or(TIMEOUT_MS_MAX),
+            remaining_ms: u32::try_from(remaining.as_millis()).unwrap_or(TIMEOUT_MS_MAX),
             operation,
             bucket,
             trace: false,
@@ -194,6 +196,6 @@ impl Cluster {
 
     /// Fails the requests that wait to be sent in a batch.
     pub(crate) fn halt(&self) {
-        self.batches.end();
+        self.batches.close();
     }
 }

@@ -1,21 +1,21 @@
-//! The settings of one node: a TOML file. Unknown settings are refused, so that a misspelt one is not silently ignored.
+//! The node configuration file (TOML). Unknown settings are rejected so that typos are detected.
 //!
 //! ```toml
-//! format = 1                      # of this file
-//! node = "n1"                     # never reused, also not for a replacement
-//! listen = "127.0.0.1:7401"       # as in the view; UDP
-//! data = "data"                   # paths are relative to this file
-//! view = "../view.json"           # the cluster's first view; read at the first start only
-//! secret = "../cluster.secret"    # 64 hex digits; binds context tokens to the cluster; mode 0600
+//! format = 1                    # version of this file format
+//! node = "n1"                   # never reused, not even for a replacement node
+//! listen = "127.0.0.1:7401"     # UDP; must match the address in the view
+//! data = "data"                 # paths are relative to this file
+//! view = "../view.json"         # the initial cluster view; read only at the first start
+//! secret = "../cluster.secret"  # 64 hex digits; binds context tokens to the cluster; mode 0600
 //! ca = "../ca.pem"
 //! certificate = "node.pem"
-//! key = "node.key"                # mode 0600
-//! hint_bytes_per_owner_max = 268435456   # optional: what is kept for an owner that is away
-//! hint_hours_max = 24             # optional: then it goes to the key's other owners
-//! scrub_days = 14                 # optional: how long it takes to read everything once, looking for damage
-//! clock_bound_ms = 500            # optional: further off than that a node takes no `lww` writes
-//! threads = 4                     # optional: for requests; as many as there are cores
-//! unverified_start = "serve"      # optional: or "wait" for unreachable replicas after a start
+//! key = "node.key"              # mode 0600
+//! hint_bytes_per_owner_max = 268435456  # optional: hint storage limit per unreachable owner
+//! hint_hours_max = 24           # optional: after this, hints go to the key's other owners
+//! scrub_days = 14               # optional: duration of one full scan for corruption
+//! clock_bound_ms = 500          # optional: maximum clock offset for accepting `lww` writes
+//! threads = 4                   # optional: request threads; default: one per core
+//! unverified_start = "serve"    # optional: or "wait" for unreachable replicas after a start
 //! ```
 
 use std::{
@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::Secret;
+use atoll_antientropy::ClusterSecret;
 use atoll_ring::NodeId;
 use atoll_transport::{
     IdentityError,
@@ -35,36 +35,41 @@ use atoll_transport::{
 use atoll_wire::limits::TIMEOUT_MS_MAX;
 use serde::{Deserialize, Serialize};
 
-/// How long a scrub takes unless the settings say otherwise. Disks find about one damaged sector per disk and year; two
-/// weeks keep two copies from being damaged at the same time, and cost a disk with 100 GB less than 0.1 MB/s.
+/// Default duration of a full scrub. A disk develops about one bad sector per year. Two weeks makes
+/// it unlikely that two replicas are corrupt at once, and costs less than 0.1 MB/s on a 100 GB
+/// disk.
 pub const SCRUB_PERIOD: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 
-/// How far a node's clock may be from the others': 500 ms unless its settings say otherwise. It bounds how far a late
-/// write of a clock that is behind can lose against an earlier one. Less asks for well-kept clocks. What a round trip may explain is
-/// not held against a clock.
+/// Default maximum offset between a node's clock and its peers' clocks. It bounds how much later a
+/// write from a slow clock can be and still lose to an earlier write. A lower value requires
+/// well-synchronized clocks. An offset that the round-trip time can explain is not counted.
 pub const CLOCK_BOUND: Duration = Duration::from_millis(500);
 
-/// How much a node keeps for others, and for how long.
+/// Limits on the size and age of stored hints.
 #[derive(Clone, Copy, Debug)]
 pub struct HintLimits {
-    /// Bytes of hints kept for one owner. Past that a hint is refused and counted, and a fallback gives no acknowledgement.
-    /// 256 MiB by default: some minutes of writes at full speed. More lets an owner stay away longer, and takes that much
-    /// disk on every node that stands in for it.
+    /// Maximum bytes of hints stored for one owner. Further hints are rejected and counted, and the
+    /// fallback does not acknowledge the write. The default of 256 MiB holds a few minutes of
+    /// writes at full speed. A higher value tolerates longer outages and uses that much disk on
+    /// each fallback.
     pub bytes_per_owner_max: u64,
-    /// How long an owner may be away until its hints go to the key's other owners. A day by default. The owner then gets
-    /// what it missed from them.
-    pub away_max: Duration,
+    /// Maximum time that an owner may be down before its hints are sent to the key's other owners,
+    /// from which it later gets the missed writes. The default is one day.
+    pub downtime_max: Duration,
 }
 
 impl Default for HintLimits {
     fn default() -> Self {
-        HintLimits { bytes_per_owner_max: 256 << 20, away_max: Duration::from_secs(24 * 60 * 60) }
+        HintLimits {
+            bytes_per_owner_max: 256 << 20,
+            downtime_max: Duration::from_secs(24 * 60 * 60),
+        }
     }
 }
 
-/// The pause between two rounds. A tombstone is gone after one or two of them. Shorter pauses keep fewer tombstones, and cost a
-/// comparison between each two owners more often.
-pub const COLLECTION_PERIOD: Duration = Duration::from_secs(8);
+/// Default interval between garbage collection rounds. A tombstone is removed after one or two
+/// rounds. A shorter interval keeps fewer tombstones but compares each pair of owners more often.
+pub const GC_PERIOD: Duration = Duration::from_secs(8);
 
 /// The default of [`Timers::recovery_delay`]: the longest timeout that a request may have.
 ///
@@ -73,9 +78,9 @@ pub const COLLECTION_PERIOD: Duration = Duration::from_secs(8);
 /// nowhere. A shorter delay is therefore safe only if no request has a longer timeout.
 pub const RECOVERY_DELAY: Duration = Duration::from_millis(TIMEOUT_MS_MAX as u64);
 
-/// What a node does after a start if it cannot reach a replica that it must synchronize with.
+/// The behavior after a start if a replica that the node must synchronize with is unreachable.
 ///
-/// The node cannot tell whether its disk has lost a write that only that replica holds.
+/// The node cannot determine whether its disk has lost a write that only that replica holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum UnverifiedStart {
@@ -110,36 +115,39 @@ impl std::fmt::Display for UnverifiedStart {
 /// The settings of one node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Which member of the view this is.
+    /// This node's ID in the view.
     pub node: NodeId,
-    /// Where to listen, UDP.
+    /// The UDP address to listen on.
     pub listen: SocketAddr,
     /// The data directory.
     pub data: PathBuf,
-    /// The cluster's first view, JSON.
+    /// The JSON file with the initial cluster view.
     pub view: PathBuf,
-    /// The cluster's secret.
+    /// The file with the cluster secret.
     pub secret: PathBuf,
-    /// The cluster's authority.
+    /// The cluster's CA certificate.
     pub ca: PathBuf,
     /// This node's certificate.
     pub certificate: PathBuf,
-    /// This node's key.
+    /// This node's private key.
     pub key: PathBuf,
-    /// How much is kept for owners that are away.
+    /// Limits on hints stored for unreachable owners.
     pub hint_limits: HintLimits,
-    /// How long it takes to read everything once in the background, looking for damage.
+    /// Duration of one full background scan for corruption.
     ///
-    /// In whole days, 14 by default. Fewer find damage earlier and read more; more is for large slow disks. Two copies of a
-    /// key that are damaged within one period may be lost together with the third.
+    /// Configured in whole days, 14 by default. A shorter period detects corruption earlier and
+    /// reads more; a longer one suits large, slow disks. If two replicas of a key become corrupt
+    /// within one period, a failure of the third loses the key.
     pub scrub_period: Duration,
-    /// How far the node's wall clock may be from the others' until it takes no `lww` writes.
+    /// Maximum offset from the peers' wall clocks. Beyond it, the node rejects `lww` writes.
     pub clock_bound: Duration,
-    /// Threads that serve requests, 1 to [`THREADS_MAX`]; none: as many as the process has cores. The store has three more.
+    /// Number of request threads, 1 to [`THREADS_MAX`]. `None` means one per available core.
+    /// Storage uses three additional threads.
     ///
-    /// One thread needs the least processor time per request. Choose fewer than the cores where other programs need some.
+    /// A single thread uses the least CPU time per request. Use fewer threads than cores if other
+    /// programs share the machine.
     pub threads: Option<NonZeroUsize>,
-    /// What the node does after a start if a replica is unreachable.
+    /// The behavior after a start if a replica is unreachable.
     pub unverified_start: UnverifiedStart,
     /// Delays that tests shorten. The configuration file cannot set them.
     pub timers: Timers,
@@ -148,22 +156,22 @@ pub struct NodeConfig {
 /// The long delays that a test of real processes would otherwise have to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timers {
-    /// How long a node waits after data loss before a comparison with the other replicas makes its
-    /// answers count again. See [`RECOVERY_DELAY`] for the condition under which less is safe.
+    /// The delay after data loss before a comparison with the other replicas lets this node's
+    /// responses count again. See [`RECOVERY_DELAY`] for when a shorter delay is safe.
     pub recovery_delay: Duration,
-    /// The pause between two rounds of tombstone collection.
-    pub collection_period: Duration,
+    /// The interval between garbage collection rounds.
+    pub gc_period: Duration,
 }
 
 impl Default for Timers {
     fn default() -> Self {
-        Timers { recovery_delay: RECOVERY_DELAY, collection_period: COLLECTION_PERIOD }
+        Timers { recovery_delay: RECOVERY_DELAY, gc_period: GC_PERIOD }
     }
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Document {
+struct NodeConfigFile {
     #[serde(rename = "format")]
     _format: u32,
     node: String,
@@ -182,24 +190,24 @@ struct Document {
     unverified_start: Option<UnverifiedStart>,
 }
 
-/// More threads than this are taken for a typing error.
+/// Maximum number of request threads. A larger value is assumed to be a typo.
 pub const THREADS_MAX: usize = 1024;
 
-/// A number of threads that a node can have.
+/// Validates a thread count.
 ///
 /// # Errors
-/// Says which numbers are allowed.
+/// Returns a message with the allowed range.
 pub fn threads(count: usize) -> Result<NonZeroUsize, String> {
     let allowed = NonZeroUsize::new(count).filter(|_| count <= THREADS_MAX);
     allowed.ok_or_else(|| {
-        format!("threads = {count}: 1 to {THREADS_MAX}, or leave it out for one per core")
+        format!("threads = {count}: must be 1 to {THREADS_MAX}; omit it for one per core")
     })
 }
 
-/// The format of the file.
+/// The version of the configuration file format.
 pub const FORMAT: i64 = 1;
 
-/// Why settings cannot be used. Each says the path and the mend.
+/// An error in the node configuration. Each message includes the path and the cause.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -207,21 +215,21 @@ pub enum ConfigError {
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The file is not as it should be.
-    #[error("{path} is no node configuration: {reason}")]
+    /// The file's content is invalid.
+    #[error("{path} is not a valid node configuration: {reason}")]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What, and where in the file.
+        /// The problem and its location in the file.
         reason: String,
     },
-    /// A secret is exposed or a certificate unusable.
+    /// A secret file is readable by other users, or a certificate is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The certificate is another node's.
+    /// The certificate belongs to another node.
     #[error("{path} is not the certificate of {node}; correct `certificate` or `node`")]
     OtherNode {
         /// The certificate.
@@ -229,18 +237,18 @@ pub enum ConfigError {
         /// The node that is configured.
         node: NodeId,
     },
-    /// The view does not know this node, or knows it elsewhere.
+    /// The view does not contain this node, or lists it with another address.
     #[error("{path}: {reason}")]
     View {
         /// The view's file, or the data directory that holds it.
         path: PathBuf,
-        /// What does not fit.
+        /// A description of the mismatch.
         reason: String,
     },
 }
 
 impl NodeConfig {
-    /// Reads the file; relative paths become relative to where we are.
+    /// Reads the configuration file. Relative paths in it are resolved against its directory.
     ///
     /// # Errors
     /// See [`ConfigError`].
@@ -248,71 +256,76 @@ impl NodeConfig {
         let text = small_file::read_text(path, SETTINGS_BYTES_MAX)
             .map_err(|source| ConfigError::Read { path: path.into(), source })?;
         Self::parse(&text, path.parent().unwrap_or(Path::new(""))).map_err(|reason| {
-            ConfigError::Malformed { path: path.into(), reason: small_file::in_short(reason) }
+            ConfigError::Malformed {
+                path: path.into(),
+                reason: small_file::truncate_message(reason),
+            }
         })
     }
 
-    fn parse(text: &str, folder: &Path) -> Result<Self, String> {
+    fn parse(text: &str, dir: &Path) -> Result<Self, String> {
         let table: toml::Table = text.parse().map_err(|e: toml::de::Error| e.to_string())?;
         match table.get("format").and_then(toml::Value::as_integer) {
             Some(FORMAT) => {}
             Some(other) => {
-                return Err(format!("format {other}; this program reads format {FORMAT}"));
+                return Err(format!(
+                    "unsupported format {other}; this version reads format {FORMAT}"
+                ));
             }
-            None => return Err(format!("it must begin with `format = {FORMAT}`")),
+            None => return Err(format!("the file must begin with `format = {FORMAT}`")),
         }
-        let read: Document = toml::from_str(text).map_err(|e| e.to_string())?;
-        let node = read.node.parse().map_err(|e| format!("node = {:?}: {e}", read.node))?;
+        let file: NodeConfigFile = toml::from_str(text).map_err(|e| e.to_string())?;
+        let node = file.node.parse().map_err(|e| format!("node = {:?}: {e}", file.node))?;
         let mut hint_limits = HintLimits::default();
-        if let Some(bytes) = read.hint_bytes_per_owner_max {
+        if let Some(bytes) = file.hint_bytes_per_owner_max {
             hint_limits.bytes_per_owner_max = bytes;
         }
-        match read.hint_hours_max {
-            Some(0) => return Err("hint_hours_max = 0: at least one hour".into()),
-            Some(hours) => hint_limits.away_max = Duration::from_secs(u64::from(hours) * 3600),
+        match file.hint_hours_max {
+            Some(0) => return Err("hint_hours_max = 0: must be at least 1".into()),
+            Some(hours) => hint_limits.downtime_max = Duration::from_secs(u64::from(hours) * 3600),
             None => {}
         }
-        let scrub_period = match read.scrub_days {
-            Some(0) => return Err("scrub_days = 0: at least one day".into()),
+        let scrub_period = match file.scrub_days {
+            Some(0) => return Err("scrub_days = 0: must be at least 1".into()),
             Some(days) => Duration::from_secs(u64::from(days) * 24 * 60 * 60),
             None => SCRUB_PERIOD,
         };
-        let clock_bound = match read.clock_bound_ms {
-            Some(0) => return Err("clock_bound_ms = 0: no two clocks are that equal".into()),
+        let clock_bound = match file.clock_bound_ms {
+            Some(0) => return Err("clock_bound_ms = 0: must be at least 1".into()),
             Some(ms) => Duration::from_millis(ms),
             None => CLOCK_BOUND,
         };
         Ok(NodeConfig {
             node,
-            listen: read.listen,
-            data: folder.join(read.data),
-            view: folder.join(read.view),
-            secret: folder.join(read.secret),
-            ca: folder.join(read.ca),
-            certificate: folder.join(read.certificate),
-            key: folder.join(read.key),
+            listen: file.listen,
+            data: dir.join(file.data),
+            view: dir.join(file.view),
+            secret: dir.join(file.secret),
+            ca: dir.join(file.ca),
+            certificate: dir.join(file.certificate),
+            key: dir.join(file.key),
             hint_limits,
             scrub_period,
             clock_bound,
-            threads: read.threads.map(threads).transpose()?,
-            unverified_start: read.unverified_start.unwrap_or_default(),
+            threads: file.threads.map(threads).transpose()?,
+            unverified_start: file.unverified_start.unwrap_or_default(),
             timers: Timers::default(),
         })
     }
 
-    /// The cluster's secret, from its file.
+    /// Reads the cluster secret from its file.
     ///
     /// # Errors
-    /// Others may read it, or it is not 64 hex digits.
-    pub fn read_secret(&self) -> Result<Secret, ConfigError> {
+    /// Fails if other users can read the file, or if it does not contain 64 hex digits.
+    pub fn read_secret(&self) -> Result<ClusterSecret, ConfigError> {
         check_private(&self.secret)?;
         let text = small_file::read_text(&self.secret, SETTINGS_BYTES_MAX)
             .map_err(|source| ConfigError::Read { path: self.secret.clone(), source })?;
         let secret = blake3::Hash::from_hex(text.trim()).map_err(|_| ConfigError::Malformed {
             path: self.secret.clone(),
-            reason: "a secret has 64 hex digits".into(),
+            reason: "the cluster secret must be 64 hex digits".into(),
         })?;
-        Ok(Secret(*secret.as_bytes()))
+        Ok(ClusterSecret(*secret.as_bytes()))
     }
 }
 
@@ -320,7 +333,7 @@ impl NodeConfig {
 mod tests {
     use super::*;
 
-    const GOOD: &str = r#"
+    const VALID_CONFIG: &str = r#"
         format = 1
         node = "n2"
         listen = "127.0.0.1:7402"
@@ -334,16 +347,16 @@ mod tests {
 
     #[test]
     fn paths_are_relative_to_the_file() {
-        let config = NodeConfig::parse(GOOD, Path::new("/srv/n2")).expect("good");
+        let config =
+            NodeConfig::parse(VALID_CONFIG, Path::new("valid configuration")).expect("good");
         assert_eq!(config.node, NodeId(2));
         assert_eq!(config.data, Path::new("/srv/n2/data"));
         assert_eq!(config.secret, Path::new("/etc/atoll/secret"));
     }
 
-    /// Each bad file is refused with the word a person would look for.
     #[test]
-    fn bad_files_are_refused_by_name() {
-        for (from, to, word) in [
+    fn invalid_config_error_names_the_setting() {
+        for (from, to, expected) in [
             ("key = \"node.key\"", "kee = \"node.key\"", "kee"),
             ("key = \"node.key\"", "", "key"),
             ("format = 1", "format = 7", "format 7"),
@@ -359,9 +372,9 @@ mod tests {
             ("format = 1", "format = 1\nclock_bound_ms = 0", "clock_bound_ms"),
             ("format = 1", "format = 1\nhint_bytes_per_owner_max = -1", "hint_bytes_per_owner_max"),
         ] {
-            let text = GOOD.replace(from, to);
+            let text = VALID_CONFIG.replace(from, to);
             let error = NodeConfig::parse(&text, Path::new("")).expect_err(to);
-            assert!(error.contains(word), "{error} does not speak of {word}");
+            assert!(error.contains(expected), "{error} does not mention {expected}");
         }
     }
 }

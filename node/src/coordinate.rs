@@ -1,9 +1,10 @@
-//! The request coordinator: what a node does for a client. One file per operation, the same parts in the same order.
+//! The request coordinator, which executes client requests. Each operation has its own module.
 //!
-//! [`write`] is the story of a put and of a delete, its second half in [`replicate`]; [`get`] is that of a read. Both begin with
-//! a [`Place`]: where the key lives, as one view sees it. [`response_tracker`] counts the votes on a write, [`forward`] gives one to
-//! another node, [`fallbacks`] says who takes the seat of an owner that is out of reach, and [`local_write`] is the local step of a
-//! write.
+//! [`write`] implements put and delete, with the replication phase in [`replicate`]. [`get`]
+//! implements reads. Both start from a [`KeyRoute`], the key's placement in one view.
+//! [`response_tracker`] counts write acknowledgements, [`forward`] sends a write to another
+//! coordinator, [`fallbacks`] selects substitutes for unreachable owners, and [`local_write`]
+//! applies a write locally.
 
 use std::{
     sync::{
@@ -14,15 +15,17 @@ use std::{
 };
 
 use atoll_ring::{Quorum, QuorumRequest};
-use atoll_wire::{Effect, ErrorCode, Failure, bucket::Definition};
+use atoll_wire::{ErrorCode, Failure, WriteEffect, bucket::Definition};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     clock::Clock,
     cluster::Cluster,
-    replica::{LocalReplica, permissions::Permissions, place::Place},
-    request::{hedge::Hedge, peer_latency::PeerLatencies, stats::RequestStats, trace::Traces},
-    strong::Strong,
+    replica::{LocalReplica, permissions::Permissions, route::KeyRoute},
+    request::{
+        hedge::HedgePolicy, peer_latency::PeerLatencies, stats::RequestStats, trace::Traces,
+    },
+    strong::StrongCoordinator,
     tasks::Tasks,
 };
 
@@ -40,36 +43,37 @@ pub(crate) mod session_quota;
 mod step;
 pub(crate) mod write;
 
-/// Read repairs under way at the same time. Each holds the key's state until the slowest owner has answered. Past that a
-/// read answers as usual and repairs nothing; the next one may.
-pub const MENDS_MAX: usize = 256;
+/// Maximum number of concurrent read repairs. Each holds the key's state until the slowest owner
+/// has responded. Beyond this limit, reads respond as usual but skip the repair.
+pub const READ_REPAIRS_MAX: usize = 256;
 
-/// The coordinator of quorum reads and writes. Passes requests for strong keys on to [`Strong`].
+/// The coordinator of quorum reads and writes. Passes requests for strong keys on to
+/// [`StrongCoordinator`].
 pub(crate) struct Coordinator {
     cluster: Arc<Cluster>,
     replica: Arc<LocalReplica>,
-    strong: Arc<Strong>,
+    strong: Arc<StrongCoordinator>,
     permissions: Arc<Permissions>,
     clock: Arc<dyn Clock>,
     tasks: Arc<Tasks>,
     traces: Arc<Traces>,
     request_stats: Arc<RequestStats>,
-    pub(crate) hedge: Arc<Hedge>,
+    pub(crate) hedge: Arc<HedgePolicy>,
     pub(crate) peer_latencies: PeerLatencies,
     session_quotas: session_quota::SessionQuotas,
     large_reads: get::LargeReads,
-    mends: Arc<Semaphore>,
+    read_repair_permits: Arc<Semaphore>,
     repaired: AtomicU64,
 }
 
 impl Coordinator {
     pub(crate) fn new(
         replica: Arc<LocalReplica>,
-        strong: Arc<Strong>,
+        strong: Arc<StrongCoordinator>,
         permissions: Arc<Permissions>,
         traces: Arc<Traces>,
         request_stats: Arc<RequestStats>,
-        hedge: Arc<Hedge>,
+        hedge: Arc<HedgePolicy>,
     ) -> Self {
         Coordinator {
             cluster: replica.cluster.clone(),
@@ -84,14 +88,14 @@ impl Coordinator {
             peer_latencies: PeerLatencies::default(),
             session_quotas: session_quota::SessionQuotas::default(),
             large_reads: get::LargeReads::default(),
-            mends: Arc::new(Semaphore::new(MENDS_MAX)),
+            read_repair_permits: Arc::new(Semaphore::new(READ_REPAIRS_MAX)),
             repaired: AtomicU64::new(0),
         }
     }
 
-    /// A place among the read repairs under way, if there is one left.
-    fn room_to_mend(&self) -> Option<OwnedSemaphorePermit> {
-        self.mends.clone().try_acquire_owned().ok()
+    /// Returns a permit for one read repair, or `None` if the limit has been reached.
+    fn try_acquire_repair_permit(&self) -> Option<OwnedSemaphorePermit> {
+        self.read_repair_permits.clone().try_acquire_owned().ok()
     }
 
     fn count_repair(&self) {
@@ -104,29 +108,31 @@ impl Coordinator {
     }
 }
 
-/// What a request needs, what it leaves out being as the bucket has it.
-pub(crate) fn quorum(request: &QuorumRequest, place: &Place) -> Result<Quorum, Failure> {
-    let Definition { n, properties, .. } = place.definition();
+/// Resolves a request's quorum, using the bucket's defaults for unspecified values.
+pub(crate) fn quorum(request: &QuorumRequest, route: &KeyRoute) -> Result<Quorum, Failure> {
+    let Definition { n, properties, .. } = route.definition();
     Quorum::new(&properties.fill(request, *n), *n)
         .map_err(|error| Failure::refused(ErrorCode::BadQuorum, error.to_string()))
 }
 
-/// The partition has changed again and again, and the request has been planned as often as it may.
-pub(crate) fn planned_in_vain(effect: Effect) -> Failure {
+/// Returns the error for a request that reached its replanning limit because the partition kept
+/// changing.
+pub(crate) fn replanning_exhausted(effect: WriteEffect) -> Failure {
     let detail = format!(
-        "the key's partition has changed its owners under the request, which is planned at most {PLANS_MAX} times; try \
-         again (`atoll ring moves` shows what moves)"
+        "the owners of the key's partition kept changing and the request failed after \
+             {PLANS_MAX} attempts; try again (`atoll ring moves` lists the moves in progress)"
     );
     let retry_after_ms = 100;
     Failure { effect, retry_after_ms, ..Failure::refused(ErrorCode::StaleView, detail) }
 }
 
-/// Why too few have answered, if others know what we do not.
-pub(crate) const LEFT_BEHIND: &str = "because others know a newer view of the ring, which has not come here; try again, or through another node";
+/// The error suffix used when a quorum was missed because peers have a newer view.
+pub(crate) const STALE_VIEW_REASON: &str = "because other nodes have a newer view of the ring that this node has not received yet; \
+         try again or use another node";
 
-/// How often a request is planned, the first time included. A move changes its partition twice, so this is enough for one
-/// that begins and ends under a request, and the beginning of the next.
+/// Maximum number of times that a request is planned, including the first. A move changes its
+/// partition twice, so this covers one complete move during the request plus the start of the next.
 pub(crate) const PLANS_MAX: usize = 4;
 
-/// How long the error of a request that is lost waits for answers that are on their way.
-const LOST_PATIENCE: Duration = Duration::from_millis(100);
+/// Time that a request that can no longer succeed waits for in-flight responses before failing.
+const FAILURE_GRACE_PERIOD: Duration = Duration::from_millis(100);

@@ -1,13 +1,16 @@
-//! The node: everything that waits.
+//! The server: storage, replication, coordination, repair and membership.
 //!
-//! Follow one PUT: [`node`] takes the request from the transport and routes it, `coordinate/write` tells its story
-//! (turn, delta, other owners, tally, receipt), `replica` is the other owners' part, [`storage`] makes it last, `replica/hints`
-//! keeps it for whoever was silent. A GET is told in `coordinate/get`; `repair` compares owners when nobody asks. What decides (quorums, joins, placement) is pure
-//! and lives in `ring` and `antientropy`; here it is only asked.
+//! To follow a PUT: [`node`] receives the request from the transport and routes it.
+//! `coordinate/write` performs the local write, sends the delta to the other owners, counts
+//! acknowledgements and builds the receipt. `replica` handles the request on the other owners,
+//! [`storage`] makes it durable, and `replica/hints` stores it for owners that did not respond.
+//! GETs are in `coordinate/get`, and `repair` compares owners in the background. The logic for
+//! quorums, joins and placement is in the pure crates `ring` and `antientropy`.
 //!
-//! Nothing holds a lock across an await, and a **key's turn** is a stretch of code without an await: read the own record,
-//! join, take a dot, queue the write. No two such stretches of one partition run at the same time (`threads`), so no two puts
-//! of a key can read the same record.
+//! No lock is held across an await. A **local write** is a critical section without an await: it
+//! reads the local record, merges, allocates a dot and queues the write. Critical sections of the
+//! same partition never run concurrently (`threads`), so two puts of a key cannot read the same
+//! record.
 //!
 //! # Layers
 //!
@@ -17,7 +20,7 @@
 //!   run                    the process: configuration, sockets, startup and shutdown
 //!   node                   builds the subsystems and passes requests and views to them
 //!   rebalance              moves partitions between nodes
-//!   collection             removes tombstones and expired values
+//!   gc                     removes tombstones and expired values
 //!   repair                 anti-entropy, hinted handoff, scrubbing
 //!   backup, coordinate     snapshots and restore; quorum reads and writes
 //!   membership, strong     the Raft log and startup checks; the Paxos proposer
@@ -35,9 +38,9 @@ pub mod audit;
 pub mod backup;
 pub mod clock;
 mod cluster;
-mod collection;
 pub mod config;
 mod coordinate;
+mod gc;
 pub mod membership;
 pub mod mutation;
 pub mod node;
@@ -55,17 +58,17 @@ mod threads;
 
 pub use clock::{Clock, SimulatedClock, SkewedClock, SystemClock};
 pub use config::{
-    CLOCK_BOUND, COLLECTION_PERIOD, ConfigError, HintLimits, NodeConfig, RECOVERY_DELAY,
-    SCRUB_PERIOD, UnverifiedStart,
+    CLOCK_BOUND, ConfigError, GC_PERIOD, HintLimits, NodeConfig, RECOVERY_DELAY, SCRUB_PERIOD,
+    UnverifiedStart,
 };
-pub use coordinate::MENDS_MAX;
-pub use membership::startup::LOST_WORDS;
-pub use membership::{FixedMembers, LogStanding, MembershipLog, NotProposed};
-pub use node::{Node, Parts};
-pub use replica::lifecycle::Past;
-pub use request::load_shedding::IN_WORK_ALWAYS;
+pub use coordinate::READ_REPAIRS_MAX;
+pub use membership::startup::DATA_LOSS_MESSAGE;
+pub use membership::{FixedMembers, LogStatus, MembershipLog, MembershipProposeError};
+pub use node::{Node, NodeParts};
+pub use replica::lifecycle::DiskHistory;
+pub use request::load_shedding::IN_FLIGHT_LIMIT_MIN;
 pub use request::trace::TRACES_MAX;
-pub use run::recovery::{Recovery, RecoveryError};
-pub use run::{RunError, run};
-pub use testing::faults::StandingFaults;
-pub use testing::faulty_store::Faults;
+pub use run::recovery::{QuorumRecovery, RecoveryError};
+pub use run::{NodeRunError, run};
+pub use testing::faults::ActiveFaults;
+pub use testing::faulty_store::StoreFaults;

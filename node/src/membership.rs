@@ -1,17 +1,21 @@
-//! Cluster membership: the log that decides on changes of the ring, and the views that follow from it.
+//! Cluster membership: the log that orders ring changes, and the views that result from it.
 //!
-//! Only [`MembershipLog`] knows how a change is agreed on. Everybody else sees views: immutable, one epoch after the other,
-//! on stable storage before they are spoken of (`node/views`), pulled from whoever is ahead (`cluster/catch_up`). No request for
-//! data ever waits for the log.
+//! Only [`MembershipLog`] knows how a change is agreed on. All other code sees immutable views with
+//! consecutive epochs. A view is persisted before it is announced (`node/views`), and nodes pull
+//! views from peers that are ahead (`cluster/catch_up`). Data requests never wait for the log.
 
 use std::{
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use atoll_ring::{Command, Entry, Epoch, NodeId, Rejected, View, Wish};
-use atoll_transport::{Boxed, Caller};
-use atoll_wire::{Effect, ErrorCode, Failure, Lane, Propose, Proposed, Reply, Request, Role};
+use atoll_ring::{
+    Epoch, MembershipCommand, MembershipEntry, NodeId, Rejected, TopologyChange, View,
+};
+use atoll_transport::{BoxFuture, Caller};
+use atoll_wire::{
+    Channel, ErrorCode, Failure, ProposeReply, ProposeRequest, Reply, Request, Role, WriteEffect,
+};
 use bytes::Bytes;
 
 use crate::{
@@ -19,7 +23,7 @@ use crate::{
     cluster::Cluster,
     replica::{LocalReplica, lifecycle::Lifecycle},
     request::failed,
-    storage::{StoreError, Write, commit::Disk},
+    storage::{RowWrite, StoreError, commit::CommitQueue},
     tasks::Tasks,
 };
 
@@ -29,26 +33,30 @@ pub(crate) mod readdress;
 pub mod seeded;
 pub(crate) mod startup;
 
-/// The log of membership changes, seen from one node. The third seam beside transport and store: a Raft group in a real
-/// cluster, a seeded stand-in that loses leaders and majorities in the simulator.
+/// One node's interface to the log of membership changes. A real cluster uses a Raft group. The
+/// simulator uses a seeded fake that injects the loss of leaders and majorities.
 pub trait MembershipLog: Send + Sync {
-    /// The node that this log serves has started. Entries are given to it by [`Node::adopt`](crate::Node::adopt) from now on.
+    /// Connects the log to its started node. From then on, entries are delivered through
+    /// [`Node::adopt`](crate::Node::adopt).
     fn attach(&self, membership: &Arc<Membership>);
 
-    /// Puts a command at the end of the log. Resolves when it is agreed on and this node's view has it.
-    fn propose(&self, command: Command) -> Boxed<Result<Epoch, NotProposed>>;
+    /// Appends a command to the log. Resolves once it is committed and applied to this node's view.
+    fn propose(
+        &self,
+        command: MembershipCommand,
+    ) -> BoxFuture<Result<Epoch, MembershipProposeError>>;
 
-    /// Answers a message of another voter.
-    fn hear(&self, from: NodeId, message: Bytes) -> Boxed<Result<Bytes, String>>;
+    /// Handles a message from another voter.
+    fn handle_message(&self, from: NodeId, message: Bytes) -> BoxFuture<Result<Bytes, String>>;
 
-    /// How the log stands, as far as this node knows.
-    fn standing(&self) -> LogStanding;
+    /// Returns the status of the log as known to this node.
+    fn status(&self) -> LogStatus;
 
-    /// Makes exactly these members the voters. Only who leads can.
-    fn set_voters(&self, voters: Vec<NodeId>) -> Boxed<Result<(), NotProposed>>;
+    /// Replaces the set of voters. Only the leader can do this.
+    fn set_voters(&self, voters: Vec<NodeId>) -> BoxFuture<Result<(), MembershipProposeError>>;
 
-    /// Ends what runs for it. The node stops.
-    fn close(&self) -> Boxed<()>;
+    /// Stops the log's background tasks during node shutdown.
+    fn close(&self) -> BoxFuture<()>;
 }
 
 /// Installs a new view in all subsystems. The node implements it, because only the node has access
@@ -58,16 +66,16 @@ pub(crate) trait ViewAdopter: Send + Sync {
     fn adopt_view(
         self: Arc<Self>,
         next: View,
-        passed: Vec<Entry>,
-        riders: Vec<Write>,
-    ) -> Boxed<Result<(), StoreError>>;
+        history: Vec<MembershipEntry>,
+        extra_writes: Vec<RowWrite>,
+    ) -> BoxFuture<Result<(), StoreError>>;
 }
 
 /// The parts of a node that its [`MembershipLog`] works with.
 pub struct Membership {
     cluster: Arc<Cluster>,
     clock: Arc<dyn Clock>,
-    disk: Arc<Disk>,
+    disk: Arc<CommitQueue>,
     tasks: Arc<Tasks>,
     lifecycle: Arc<Lifecycle>,
     pub(crate) log: Arc<dyn MembershipLog>,
@@ -95,153 +103,175 @@ impl Membership {
     async fn adopt(
         &self,
         next: View,
-        passed: &[Entry],
-        riders: Vec<Write>,
+        history: &[MembershipEntry],
+        extra_writes: Vec<RowWrite>,
     ) -> Result<(), StoreError> {
         let adopter =
             self.adopter.upgrade().ok_or_else(|| StoreError("the node is stopping".into()))?;
-        adopter.adopt_view(next, passed.to_vec(), riders).await
+        adopter.adopt_view(next, history.to_vec(), extra_writes).await
     }
 }
 
-/// How a log stands.
+/// The status of the membership log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogStanding {
-    /// Who leads, if anybody is known to.
+pub struct LogStatus {
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
-    /// This node leads, and has heard so from a majority lately.
-    pub leads: bool,
-    /// Voters within reach, this node included if it votes.
+    /// True if this node is the leader and a majority has recently confirmed it.
+    pub is_leader: bool,
+    /// The number of reachable voters, including this node if it is one.
     pub voters_reachable: u8,
-    /// Why nothing can be changed now; empty = it can.
+    /// The reason that the ring cannot be changed now, or empty if it can.
     pub frozen: String,
 }
 
-/// Why a command is not in the log.
+/// The reason that a proposal failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotProposed {
-    /// It does not fit the ring as it is. Nothing changed.
+pub enum MembershipProposeError {
+    /// The command is not valid for the current ring. Nothing changed.
     #[error(transparent)]
     Rejected(#[from] Rejected),
-    /// Another node leads; it was not asked.
-    #[error("{0} leads the membership log")]
-    LedBy(NodeId),
-    /// No majority of the voters is within reach. Nothing changed.
+    /// Another node is the leader. The command was not forwarded to it.
+    #[error("{0} is the leader of the membership log")]
+    NotLeader(NodeId),
+    /// A majority of the voters is unreachable. Nothing changed.
     #[error("ring frozen: {0}")]
     Frozen(String),
-    /// It may or may not have been agreed on.
-    #[error("unknown: {0}")]
+    /// The command may or may not have been committed.
+    #[error("outcome unknown: {0}")]
     Unknown(String),
 }
 
-/// Answers a proposal: puts it in the log, if this node leads. Whoever leads must see for itself who asks, so nobody asks it for others:
-/// one member that was taken over could change the ring. A node speaks of itself alone, and an operator finds the leader.
-pub(crate) async fn propose(membership: Arc<Membership>, caller: Caller, asked: Propose) -> Reply {
-    let Ok(command) = postcard::from_bytes::<Command>(&asked.command) else {
-        return failed(Failure::refused(ErrorCode::Malformed, "these bytes are no command"));
+/// Handles a proposal by appending it to the log if this node is the leader.
+///
+/// The leader must authenticate the proposer itself, so proposals are never forwarded on behalf of
+/// others; otherwise one compromised member could change the ring. A node forwards only proposals
+/// about itself, and an operator's client must find the leader.
+pub(crate) async fn propose(
+    membership: Arc<Membership>,
+    caller: Caller,
+    proposal: ProposeRequest,
+) -> Reply {
+    let Ok(command) = postcard::from_bytes::<MembershipCommand>(&proposal.command) else {
+        return failed(Failure::refused(
+            ErrorCode::Malformed,
+            "cannot decode the membership command",
+        ));
     };
-    if !caller.holder.roles.contains(Role::Operator) && !is_of(&caller, &command) {
+    if !caller.holder.roles.contains(Role::Operator) && !is_about_caller(&caller, &command) {
         let detail =
-            "only an operator changes the ring; a node may register, join and renew itself";
+            "only an operator can change the ring; a node may only register, join or renew itself";
         return failed(Failure::refused(ErrorCode::NotPermitted, detail));
     }
     match membership.log.propose(command).await {
         Ok(epoch) => {
-            membership.cluster.failure_detector.tell_all(); // once; whoever does not hear it now hears it with the next message
-            Reply::Proposed(Proposed { epoch: epoch.0 })
+            // Best effort: peers that miss this learn the epoch from the next message.
+            membership.cluster.failure_detector.request_pings();
+            Reply::Proposed(ProposeReply { epoch: epoch.0 })
         }
-        // this node speaks of itself
-        Err(NotProposed::LedBy(leader)) if caller.node == Some(membership.cluster.id) => {
-            ask_voters(&membership.cluster, leader, &asked).await
+        // This node's own proposal may be forwarded.
+        Err(MembershipProposeError::NotLeader(leader))
+            if caller.node == Some(membership.cluster.id) =>
+        {
+            forward_to_voters(&membership.cluster, leader, &proposal).await
         }
-        Err(NotProposed::LedBy(leader)) => frozen(format!(
-            "{} does not lead the membership log; ask {leader}",
+        Err(MembershipProposeError::NotLeader(leader)) => frozen_reply(format!(
+            "{} is not the leader of the membership log; send the request to {leader}",
             membership.cluster.id
         )),
-        Err(NotProposed::Rejected(why)) => {
-            failed(Failure::refused(ErrorCode::RingRejected, why.to_string()))
+        Err(MembershipProposeError::Rejected(reason)) => {
+            failed(Failure::refused(ErrorCode::RingRejected, reason.to_string()))
         }
-        Err(NotProposed::Frozen(why)) => frozen(why),
-        Err(NotProposed::Unknown(why)) => unknown(why),
+        Err(MembershipProposeError::Frozen(reason)) => frozen_reply(reason),
+        Err(MembershipProposeError::Unknown(reason)) => unknown_outcome_reply(reason),
     }
 }
 
-/// Asks the voters about this node, first the one that is said to lead, until one does.
-async fn ask_voters(cluster: &Cluster, leader: NodeId, asked: &Propose) -> Reply {
+/// Sends this node's own proposal to each voter, starting with the reported leader, until one
+/// handles it.
+async fn forward_to_voters(cluster: &Cluster, leader: NodeId, proposal: &ProposeRequest) -> Reply {
     let view = cluster.view();
     let others = view.voters().iter().copied().filter(|voter| *voter != leader);
-    let mut heard = frozen("no voter was asked".into());
+    let mut last_reply = frozen_reply("no other voter is available".into());
     for voter in [leader].into_iter().chain(others).filter(|voter| *voter != cluster.id) {
         let (envelope, request) = (
-            cluster.envelope(cluster.clock.now() + PASSED_ON_LIMIT, 0),
-            Request::Propose(asked.clone()),
+            cluster.envelope(cluster.clock.now() + FORWARD_TIMEOUT, 0),
+            Request::Propose(proposal.clone()),
         );
-        let call = cluster.transport.call(voter, Lane::Control, envelope, request);
-        heard = match tokio::time::timeout(PASSED_ON_LIMIT, call).await {
+        let call = cluster.transport.call(voter, Channel::Control, envelope, request);
+        last_reply = match tokio::time::timeout(FORWARD_TIMEOUT, call).await {
             Ok(Ok((epoch, reply))) => {
-                cluster.heard_epoch(voter, epoch);
+                cluster.on_peer_epoch(voter, epoch);
                 reply
             }
             Ok(Err(error)) if error.not_sent() => {
-                frozen(format!("{voter} cannot be asked: {error}"))
+                frozen_reply(format!("cannot reach {voter}: {error}"))
             }
-            Ok(Err(error)) => unknown(format!("{voter} did not answer: {error}")),
-            Err(_) => unknown(format!("{voter} did not answer")),
+            Ok(Err(error)) => unknown_outcome_reply(format!("{voter} did not respond: {error}")),
+            Err(_) => unknown_outcome_reply(format!("{voter} did not respond")),
         };
-        let goes_on = matches!(&heard, Reply::Failed(why) if why.code == ErrorCode::RingFrozen);
-        if !goes_on {
+        let should_continue =
+            matches!(&last_reply, Reply::Failed(reason) if reason.code == ErrorCode::RingFrozen);
+        if !should_continue {
             break;
         }
     }
-    heard
+    last_reply
 }
 
-/// How long whoever leads may take: to find a majority and to have it take the entry.
-const PASSED_ON_LIMIT: Duration = Duration::from_secs(10);
+/// Timeout for a forwarded proposal. The leader must confirm a majority and commit the entry.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether a command is about the node that sends it, and one that a node may send.
-fn is_of(caller: &Caller, command: &Command) -> bool {
+/// Returns true if a node may send this command and it concerns the calling node.
+fn is_about_caller(caller: &Caller, command: &MembershipCommand) -> bool {
     let about = match command {
-        Command::Register { node, .. }
-        | Command::Incarnation { node, .. }
-        | Command::Change { wish: Wish::Join { node }, .. } => *node,
+        MembershipCommand::Register { node, .. }
+        | MembershipCommand::Incarnation { node, .. }
+        | MembershipCommand::Change { change: TopologyChange::Join { node }, .. } => *node,
         _ => return false,
     };
     caller.node == Some(about)
 }
 
-fn frozen(why: String) -> Reply {
-    failed(Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::RingFrozen, why) })
+fn frozen_reply(reason: String) -> Reply {
+    failed(Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::RingFrozen, reason) })
 }
 
-fn unknown(why: String) -> Reply {
-    failed(Failure { effect: Effect::Unknown, ..Failure::refused(ErrorCode::DeadlinePassed, why) })
+fn unknown_outcome_reply(reason: String) -> Reply {
+    failed(Failure {
+        effect: WriteEffect::Unknown,
+        ..Failure::refused(ErrorCode::DeadlinePassed, reason)
+    })
 }
 
-/// The log of a cluster whose members never change.
+/// A membership log for a cluster whose members never change.
 pub struct FixedMembers;
 
 impl MembershipLog for FixedMembers {
     fn attach(&self, _: &Arc<Membership>) {}
 
-    fn propose(&self, _: Command) -> Boxed<Result<Epoch, NotProposed>> {
-        Box::pin(async { Err(NotProposed::Frozen("the members of this cluster are fixed".into())) })
+    fn propose(&self, _: MembershipCommand) -> BoxFuture<Result<Epoch, MembershipProposeError>> {
+        Box::pin(async {
+            Err(MembershipProposeError::Frozen("the members of this cluster are fixed".into()))
+        })
     }
 
-    fn hear(&self, _: NodeId, _: Bytes) -> Boxed<Result<Bytes, String>> {
-        Box::pin(async { Err("there is no log".into()) })
+    fn handle_message(&self, _: NodeId, _: Bytes) -> BoxFuture<Result<Bytes, String>> {
+        Box::pin(async { Err("this cluster has no membership log".into()) })
     }
 
-    fn standing(&self) -> LogStanding {
+    fn status(&self) -> LogStatus {
         let frozen = "the members of this cluster are fixed".into();
-        LogStanding { frozen, ..LogStanding::default() }
+        LogStatus { frozen, ..LogStatus::default() }
     }
 
-    fn set_voters(&self, _: Vec<NodeId>) -> Boxed<Result<(), NotProposed>> {
-        Box::pin(async { Err(NotProposed::Frozen("the members of this cluster are fixed".into())) })
+    fn set_voters(&self, _: Vec<NodeId>) -> BoxFuture<Result<(), MembershipProposeError>> {
+        Box::pin(async {
+            Err(MembershipProposeError::Frozen("the members of this cluster are fixed".into()))
+        })
     }
 
-    fn close(&self) -> Boxed<()> {
+    fn close(&self) -> BoxFuture<()> {
         Box::pin(async {})
     }
 }

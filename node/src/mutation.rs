@@ -1,10 +1,12 @@
-//! Mutation testing: deliberate bugs, to see that the simulator finds them. None of this exists in a real build.
+//! Mutation testing: deliberate bugs that verify that the simulator detects them. Production builds
+//! contain none of them.
 //!
-//! With the feature `mutations`, which only the simulator asks for, one bug at a time can be switched on for the current
-//! thread. Without it [`is_on`] is a constant `false`, and the wrong code is not compiled in.
+//! With the `mutations` feature, which only the simulator enables, one bug at a time can be
+//! switched on for the current thread. Without it, [`is_on`] is always `false` and the faulty code
+//! is compiled out.
 
 #[cfg(not(feature = "mutations"))]
-use atoll_antientropy::{Context, Operation, Refused, Stamp, State};
+use atoll_antientropy::{CausalContext, ChangeError, CrdtState, Operation, WriteStamp};
 
 /// One deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -15,27 +17,27 @@ pub enum Mutation {
     CheckAccessOnce,
     /// Data is sent to a peer that may have missed a removal of access.
     SkipAccessBarrier,
-    /// A node that has lost its disk serves users before it has heard a peer's grants.
+    /// A node that has lost its disk serves users before it has received a peer's grants.
     TrustLostAccess,
     /// Users are served after a restore whose grants no operator has confirmed.
     IgnoreSuspension,
-    /// A write is acknowledged as fsynced and is not.
+    /// A write is acknowledged as durable without an fsync.
     SkipFsync,
-    /// After a start counters are given again from the beginning of their lease.
+    /// After a restart, counters are reassigned from the start of their reservation.
     ReuseDot,
-    /// The own record is read before the key's turn, and another write may come in between.
-    DotOutsideTurn,
-    /// An event extends from the newest of ours in the record, not from the note.
+    /// The local record is read before the critical section, so another write can intervene.
+    DotOutsideCriticalSection,
+    /// An event extends from the node's newest dot in the record instead of from the dot note.
     ExtendFromRecord,
-    /// Notes from before an unclean start are trusted.
+    /// Dot notes written before an unclean start are trusted.
     TrustOldNotes,
-    /// A hint is dropped when it is sent, not when its owner has it fsynced.
+    /// A hint is deleted when it is sent instead of when its owner has fsynced it.
     DropHintEarly,
-    /// The reply to a put covers the whole record.
+    /// The context returned by a put covers the entire record.
     ReplyWithRecord,
-    /// An answer of an owner in doubt counts towards r.
-    CountDoubt,
-    /// Notes from another role are trusted.
+    /// A response from an owner with unverified data counts toward r.
+    CountUnverified,
+    /// Dot notes written in another role (owner or fallback) are trusted.
     TrustOtherRole,
     /// A node takes its backup snapshot without pausing commits, and confirms it regardless.
     BackupWithoutPause,
@@ -45,45 +47,46 @@ pub enum Mutation {
     BackupIgnoresCoverage,
     /// A delete has no event of its own.
     DeleteWithoutEvent,
-    /// Leases go with the partition.
-    ForgetLease,
-    /// A fallback's answer counts as an owner's.
+    /// Counter reservations are discarded when a partition moves away.
+    ForgetReservation,
+    /// A fallback's acknowledgement counts as an owner's.
     FallbackIsOwner,
-    /// A node that has lost its data answers "not found" as if it knew.
-    EmptyIsTruth,
-    /// The client hears "stored" one acknowledgement too early.
+    /// A node that has lost its data returns "not found" as an authoritative result.
+    TrustEmptyReplica,
+    /// A write succeeds with one acknowledgement too few.
     AckEarly,
-    /// A join keeps the state with the newer events, whole.
+    /// A join keeps only the state with the newer events instead of merging.
     NewerClockWins,
-    /// What was planned before a partition changed is not refused.
+    /// Requests planned before a partition changed are not rejected.
     SkipFence,
-    /// It is refused from others, and not in the coordinator's own step.
+    /// Stale requests are rejected by remote replicas but not in the coordinator's local write.
     FenceOthersOnly,
-    /// A view is spoken of before it is on stable storage.
-    SpeakOfViewEarly,
+    /// A view is published before it is on stable storage.
+    PublishViewEarly,
     /// A joining owner's acknowledgement counts as one of the old owners'.
     CountJoining,
-    /// While a partition is joint only its old owners are read.
+    /// While a partition is moving, reads query only its old owners.
     ReadOldOnly,
-    /// A move is finished, and copied, without the leaving owner having seen that it began.
+    /// A move is copied and finished before the leaving owner has seen it start.
     SkipBarrier,
-    /// A former owner deletes what it holds before a new one has it fsynced.
+    /// A former owner deletes its rows before a new owner has fsynced them.
     DeleteEarly,
-    /// A copy that was made in another move counts.
+    /// A copy made during an earlier move counts for the current one.
     AcceptDeadSession,
-    /// An owner that enters the first owners, as many as a bucket has copies, counts before it has copied.
-    EnterEmpty,
-    /// A node that has lost memory goes on under the incarnation that it had.
+    /// An owner that moves into a bucket's first N owners counts before it has copied the data.
+    CountBeforeCopy,
+    /// A node that has lost data keeps its incarnation.
     ReuseActor,
-    /// A node that finds nobody to ask goes on as if its directory were what it left behind, and counters do not jump.
+    /// A node that cannot reach any peer assumes that its directory is current, and its counters do
+    /// not jump.
     TrustCopy,
-    /// A later start that a peer remembers is ignored.
-    IgnoreMemory,
-    /// A node that has lost memory counts as an owner by the view that it found.
+    /// A later start reported by a peer is ignored.
+    IgnoreLaterStart,
+    /// A node that has lost data counts as an owner based on its stored view.
     TrustView,
-    /// Counters go on where the disk says, and do not jump at a start.
+    /// Counters continue from the stored value instead of jumping at startup.
     SameCounters,
-    /// A process that starts under the name of another one is not told.
+    /// A second process that starts with a node's ID is not detected.
     TwoProcesses,
     /// A replica counts towards quorums after a start without having synchronized.
     SkipRecovery,
@@ -97,110 +100,111 @@ pub enum Mutation {
     CopyIsVote,
     /// A strong record that a new owner receives in a partition move counts as accepted.
     MovedRecordIsVote,
-    /// A node that stopped cleanly votes without having heard from its witnesses.
+    /// A node that stopped cleanly votes without having contacted its witnesses.
     SkipWitnesses,
-    /// A transaction places its intents although its anchor is damaged on a majority.
+    /// A transaction writes its intents although its anchor is corrupt on a majority.
     AnchorAtDamagedKey,
-    /// What a session has seen is ignored.
+    /// A session's context is ignored.
     ForgetSession,
-    /// A session's increment that is repeated counts again.
+    /// A retried session increment is applied twice.
     CountTwice,
-    /// A removal takes what its writer had not seen.
+    /// A removal also removes elements that its writer had not observed.
     RemoveUnseen,
-    /// An addition to a set claims all that its coordinator knows.
+    /// An addition to a set claims the coordinator's entire context.
     OwnSetContext,
-    /// What is known of a record in memory outlives what was written over it.
-    KeepOutline,
+    /// A record's cached causal summary is not invalidated when the record is overwritten.
+    StaleCausalCache,
     /// WAL replay treats the first corrupt batch as the end of the log.
     StopReplayAtDamage,
     /// The storage engine treats a corrupt table block as empty.
     HideDamagedBlock,
-    /// A home that changes a strong key for the first time asks nobody for promises.
+    /// A proposer skips the prepare phase on its first change of a strong key.
     NoPrepare,
-    /// A home does not look at what it has promised itself meanwhile.
+    /// A proposer ignores promises that its own node has made in the meantime.
     IgnoreOwnPromise,
-    /// A read of a strong key tells what it found before a majority has it.
+    /// A read of a strong key returns a value before a majority has accepted it.
     ReadUnfinished,
-    /// A repair brings a strong key to owners that have promised more.
+    /// Repair writes a strong key to owners that have promised a higher ballot.
     RepairAgainstPromise,
-    /// An owner that has lost its memory votes on strong keys at once.
-    VoteAsBefore,
-    /// An owner that has lost its memory votes when it has heard one other owner.
+    /// An owner that has lost data votes on strong keys immediately.
+    VoteAfterDataLoss,
+    /// An owner that has lost data votes after synchronizing with only one other owner.
     VoteAfterOne,
-    /// A change that no majority has accepted is called *not applied*.
+    /// A change that no majority has accepted is reported as *not applied*.
     RefusedIsNotApplied,
-    /// A first attempt is taken to be as recent as what the node has heard.
+    /// An operation's first attempt is assumed to be as recent as the node's latest known state.
     RaiseSince,
-    /// While a partition moves, a change needs one majority of old and new owners together.
+    /// While a partition moves, a change needs only one majority of the old and new owners
+    /// combined.
     OneMajority,
-    /// A failed condition is answered before a majority has accepted the record.
+    /// A failed condition is reported before a majority has accepted the record.
     EarlyNotMet,
     /// A joining owner does not copy a record that is older than its promise.
     CopyObeysPromise,
     /// An anchor may forget a commit before the other keys know of it.
     ForgetOutcomeEarly,
-    /// The other keys of a transaction are told that it is committed before its anchor has decided.
+    /// The other keys of a transaction are committed before its anchor has decided.
     FinishEarly,
-    /// A transaction that is in somebody's way is cancelled at that key alone.
-    CancelHereOnly,
-    /// A read does not ask what became of the transaction that holds a key.
+    /// A conflicting transaction is aborted only at the contended key.
+    AbortOneKeyOnly,
+    /// A read does not look up the outcome of the transaction that holds a key.
     ReadPastIntent,
-    /// A transaction looks at the keys that it does not change, and does not hold them.
+    /// A transaction checks its read-only keys without holding them.
     CheckWithoutHold,
-    /// The token of a lock is not compared.
+    /// A lock's fencing token is not checked.
     IgnoreToken,
-    /// A watcher is woken with the revision that it has already.
+    /// A watcher is woken with the revision that it already has.
     WatchRepeats,
-    /// What a node has shown of a watched key is never replaced.
+    /// A node never updates the value that it returned for a watched key.
     WatchKeepsFirst,
-    /// The revision floor stays where it is when the loss of strong keys is accepted.
+    /// The minimum revision is not raised when the loss of strong keys is accepted.
     ReuseLostRevisions,
-    /// The revision floor stays where it is when a bucket is re-created.
+    /// The minimum revision is not raised when a bucket is re-created.
     ReuseDroppedRevisions,
-    /// A node does not report how far its revisions are above the floor.
+    /// A node does not report how far its revisions exceed the minimum revision.
     ForgetHighWater,
-    /// The conditions with which logs allocate and write entries ignore the revision floor.
+    /// The conditions with which logs allocate and write entries ignore the minimum revision.
     ReuseLogOffsets,
     /// A watch waits silently on a revision that the key has not reached.
     WatchLostRevision,
-    /// A tombstone is removed after a while, whoever has it.
+    /// A tombstone is removed after a fixed delay, whether or not all owners have it.
     GracePeriod,
-    /// A tombstone is removed when some of its events are under the floor.
+    /// A tombstone is removed when the GC watermark covers only some of its events.
     CollectPartlyCovered,
-    /// A round does not wait for hints and for the rows of former owners.
+    /// A GC round does not wait for hints and orphaned rows.
     IgnoreHints,
-    /// A round raises floors without comparing the owners.
+    /// A GC round raises watermarks without comparing the owners.
     SkipComparison,
-    /// The floor is not asked where a key was written anew.
-    FloorForAbsentOnly,
-    /// An owner takes another's floor before it has compared its records.
-    FloorFirst,
-    /// A new owner copies the records and not the floor.
-    CopyWithoutFloor,
-    /// A former owner keeps its floor.
-    KeepFloor,
-    /// The floor holds for a key whose record was damaged.
+    /// The GC watermark is not applied to a key that has been written again.
+    WatermarkForAbsentOnly,
+    /// An owner adopts a peer's GC watermark before comparing records with it.
+    WatermarkBeforeComparison,
+    /// A new owner copies the records but not the GC watermark.
+    CopyWithoutWatermark,
+    /// A former owner keeps its GC watermark.
+    KeepWatermark,
+    /// The GC watermark is applied to a key whose record was corrupt.
     DamagedIsCollected,
     /// Keys in a quarantined range count as intact, so those that were lost read as absent.
     DamagedRangeIsAbsent,
-    /// A damaged metadata row is treated as missing, not repaired from its mirror.
+    /// A corrupt metadata row is treated as missing instead of being repaired from its mirror.
     DamagedMetadataIsAbsent,
-    /// A listing omits damaged and quarantined keys.
+    /// A listing omits corrupt and quarantined keys.
     ListingSkipsDamage,
-    /// Expiry deletes all that the record knows.
+    /// Expiry deletes all values in the record, not only the expired ones.
     ExpireAll,
-    /// An owner removes a record with an expired value, and tells nobody.
-    ExpireAlone,
-    /// Members go on taking changes under the floors that a round has proposed.
+    /// An owner removes a record with an expired value without replicating the delete.
+    ExpireLocally,
+    /// Members keep accepting changes below the watermarks that a GC round has proposed.
     CollectWithoutFence,
-    /// The floor also keeps out a value that an owner with the same floor holds.
-    FloorAgainstOwners,
-    /// A floor is not stored: after a restart nothing is remembered of what was collected.
-    ForgetFloor,
+    /// The GC watermark also rejects a value held by an owner with the same watermark.
+    WatermarkAgainstOwners,
+    /// The GC watermark is not persisted and is lost on restart.
+    ForgetWatermark,
 }
 
 impl Mutation {
-    /// All of them.
+    /// All mutations.
     pub const ALL: [Mutation; 94] = [
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
@@ -209,34 +213,34 @@ impl Mutation {
         Mutation::IgnoreSuspension,
         Mutation::SkipFsync,
         Mutation::ReuseDot,
-        Mutation::DotOutsideTurn,
+        Mutation::DotOutsideCriticalSection,
         Mutation::ExtendFromRecord,
         Mutation::TrustOldNotes,
         Mutation::DropHintEarly,
         Mutation::ReplyWithRecord,
-        Mutation::CountDoubt,
+        Mutation::CountUnverified,
         Mutation::TrustOtherRole,
         Mutation::BackupWithoutPause,
         Mutation::BackupIgnoresExpiry,
         Mutation::BackupIgnoresCoverage,
         Mutation::DeleteWithoutEvent,
-        Mutation::ForgetLease,
+        Mutation::ForgetReservation,
         Mutation::FallbackIsOwner,
-        Mutation::EmptyIsTruth,
+        Mutation::TrustEmptyReplica,
         Mutation::AckEarly,
         Mutation::NewerClockWins,
         Mutation::SkipFence,
         Mutation::FenceOthersOnly,
-        Mutation::SpeakOfViewEarly,
+        Mutation::PublishViewEarly,
         Mutation::CountJoining,
         Mutation::ReadOldOnly,
         Mutation::SkipBarrier,
         Mutation::DeleteEarly,
         Mutation::AcceptDeadSession,
-        Mutation::EnterEmpty,
+        Mutation::CountBeforeCopy,
         Mutation::ReuseActor,
         Mutation::TrustCopy,
-        Mutation::IgnoreMemory,
+        Mutation::IgnoreLaterStart,
         Mutation::TrustView,
         Mutation::SameCounters,
         Mutation::TwoProcesses,
@@ -252,14 +256,14 @@ impl Mutation {
         Mutation::CountTwice,
         Mutation::RemoveUnseen,
         Mutation::OwnSetContext,
-        Mutation::KeepOutline,
+        Mutation::StaleCausalCache,
         Mutation::StopReplayAtDamage,
         Mutation::HideDamagedBlock,
         Mutation::NoPrepare,
         Mutation::IgnoreOwnPromise,
         Mutation::ReadUnfinished,
         Mutation::RepairAgainstPromise,
-        Mutation::VoteAsBefore,
+        Mutation::VoteAfterDataLoss,
         Mutation::VoteAfterOne,
         Mutation::RefusedIsNotApplied,
         Mutation::RaiseSince,
@@ -268,7 +272,7 @@ impl Mutation {
         Mutation::CopyObeysPromise,
         Mutation::ForgetOutcomeEarly,
         Mutation::FinishEarly,
-        Mutation::CancelHereOnly,
+        Mutation::AbortOneKeyOnly,
         Mutation::ReadPastIntent,
         Mutation::CheckWithoutHold,
         Mutation::IgnoreToken,
@@ -283,19 +287,19 @@ impl Mutation {
         Mutation::CollectPartlyCovered,
         Mutation::IgnoreHints,
         Mutation::SkipComparison,
-        Mutation::FloorForAbsentOnly,
-        Mutation::FloorFirst,
-        Mutation::CopyWithoutFloor,
-        Mutation::KeepFloor,
+        Mutation::WatermarkForAbsentOnly,
+        Mutation::WatermarkBeforeComparison,
+        Mutation::CopyWithoutWatermark,
+        Mutation::KeepWatermark,
         Mutation::DamagedIsCollected,
         Mutation::DamagedRangeIsAbsent,
         Mutation::DamagedMetadataIsAbsent,
         Mutation::ListingSkipsDamage,
         Mutation::ExpireAll,
-        Mutation::ExpireAlone,
+        Mutation::ExpireLocally,
         Mutation::CollectWithoutFence,
-        Mutation::FloorAgainstOwners,
-        Mutation::ForgetFloor,
+        Mutation::WatermarkAgainstOwners,
+        Mutation::ForgetWatermark,
     ];
 }
 
@@ -303,7 +307,9 @@ impl Mutation {
 mod switch {
     use std::cell::Cell;
 
-    use atoll_antientropy::{Context, Increment, Kind, Operation, Refused, Stamp, State};
+    use atoll_antientropy::{
+        CausalContext, ChangeError, CrdtState, Increment, Kind, Operation, WriteStamp,
+    };
 
     use super::Mutation;
 
@@ -311,26 +317,26 @@ mod switch {
         static ON: Cell<Option<Mutation>> = const { Cell::new(None) };
     }
 
-    /// Switches one bug on for this thread, or all off.
+    /// Enables one mutation for this thread, or disables all.
     pub fn set(mutation: Option<Mutation>) {
         ON.set(mutation);
     }
 
-    /// Whether this bug is on.
+    /// Returns true if the mutation is enabled.
     pub fn is_on(mutation: Mutation) -> bool {
         ON.get() == Some(mutation)
     }
 
-    /// What a change makes of a state, if a bug is on that gets this wrong.
+    /// Returns the faulty delta for a change, if an enabled mutation affects it.
     pub(crate) fn wrong_delta(
-        state: &State,
+        state: &CrdtState,
         operation: &Operation,
-        seen: Option<&Context>,
-        stamp: &Stamp,
-    ) -> Option<Result<State, Refused>> {
+        seen: Option<&CausalContext>,
+        stamp: &WriteStamp,
+    ) -> Option<Result<CrdtState, ChangeError>> {
         Some(match (ON.get()?, operation) {
             (Mutation::DeleteWithoutEvent, Operation::Clear) => {
-                Ok(nothing_left(state.kind(), seen?))
+                Ok(empty_state(state.kind(), seen?))
             }
             (Mutation::CountTwice, Operation::Increment(Increment::Session { .. })) => {
                 state.change(&Operation::Increment(Increment::Once(1)), seen, stamp)
@@ -338,7 +344,7 @@ mod switch {
             (Mutation::RemoveUnseen, Operation::Remove(_)) => state.change(operation, None, stamp),
             (Mutation::OwnSetContext, Operation::Add(_)) => {
                 state.change(operation, seen, stamp).map(|mut claims| {
-                    claims.join(nothing_left(state.kind(), state.context()));
+                    claims.join(empty_state(state.kind(), state.context()));
                     claims
                 })
             }
@@ -346,13 +352,14 @@ mod switch {
         })
     }
 
-    /// All of this is gone, and nothing else is said.
-    fn nothing_left(kind: Kind, seen: &Context) -> State {
-        let nothing = State::unknown(kind).encode(); // the kind, an empty context, and what else there is
+    /// Returns a state with the given context and no values.
+    fn empty_state(kind: Kind, seen: &CausalContext) -> CrdtState {
+        // Layout: the kind, an empty context, then the kind-specific data.
+        let nothing = CrdtState::unknown(kind).encode();
         let mut bytes = vec![nothing[0]];
         seen.encode_into(&mut bytes);
         bytes.extend_from_slice(&nothing[2..]);
-        State::decode(&bytes.into()).expect("a context and nothing else are a state")
+        CrdtState::decode(&bytes.into()).expect("a state with only a context is valid")
     }
 }
 
@@ -361,19 +368,19 @@ pub(crate) use switch::wrong_delta;
 #[cfg(feature = "mutations")]
 pub use switch::{is_on, set};
 
-/// Whether this bug is on: never.
+/// Always returns false: mutations are compiled out.
 #[cfg(not(feature = "mutations"))]
 pub(crate) const fn is_on(_: Mutation) -> bool {
     false
 }
 
-/// What a change makes of a state, if a bug is on that gets this wrong: never.
+/// Always returns `None`: mutations are compiled out.
 #[cfg(not(feature = "mutations"))]
 pub(crate) const fn wrong_delta(
-    _: &State,
+    _: &CrdtState,
     _: &Operation,
-    _: Option<&Context>,
-    _: &Stamp,
-) -> Option<Result<State, Refused>> {
+    _: Option<&CausalContext>,
+    _: &WriteStamp,
+) -> Option<Result<CrdtState, ChangeError>> {
     None
 }

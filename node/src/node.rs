@@ -1,21 +1,21 @@
-//! One node: its parts, its beginning and its end.
+//! A node: its subsystems, startup and shutdown.
 //!
 //! A [`Node`] builds the subsystems, starts their background tasks, and passes requests
 //! (`node/requests`) and new views (`node/views`) to them. No subsystem depends on it.
 //! `node/heartbeat` pings the peers, and `node/status` collects the status report.
 //!
-//! The caller supplies everything that does I/O ([`Parts`]): transport, disk and clock. The same
-//! node runs over QUIC with a thread for its disk, or in one thread over an in-memory network.
+//! The caller supplies everything that does I/O ([`NodeParts`]): transport, disk and clock. The
+//! same node runs over QUIC with a thread for its disk, or in one thread over an in-memory network.
 
 use std::{
     sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
-use atoll_antientropy::{Actor, Secret};
+use atoll_antientropy::{Actor, ClusterSecret};
 use atoll_ring::{NodeId, Partition, View};
 use atoll_transport::{CertificateState, Transport};
-use atoll_wire::Ack;
+use atoll_wire::AckLevel;
 use bytes::Bytes;
 use tokio::{
     sync::{Semaphore, oneshot},
@@ -27,30 +27,30 @@ use crate::{
     backup::Backups,
     clock::Clock,
     cluster::{Cluster, access_barrier::AccessBarrier},
-    collection::{
-        self, Collection,
-        catch_up::{self, Compare},
-    },
     config::{HintLimits, UnverifiedStart},
     coordinate::Coordinator,
+    gc::{
+        self, GarbageCollector,
+        catch_up::{self, CompareMode},
+    },
     membership::{Membership, MembershipLog, startup},
     rebalance::{self, Rebalance, rebalancer},
-    repair::{self, Repair, handoff, quarantine, scrub},
+    repair::{self, AntiEntropy, handoff, quarantine, scrub},
     replica::{
         LocalReplica, buckets,
-        lifecycle::{Lifecycle, Past},
+        lifecycle::{DiskHistory, Lifecycle},
         permissions::Permissions,
-        strong::revision_floor,
+        strong::min_revision,
         trees::{self, TreeName},
     },
     request::{
-        activity::Activity, fair_share::FairShares, hedge::Hedge, load_shedding::LoadShedder,
+        activity::Activity, fair_share::FairShares, hedge::HedgePolicy, load_shedding::LoadShedder,
         stats::RequestStats, trace::Traces,
     },
-    storage::{StoreError, commit::Disk, disk_space, meta, rows},
-    strong::Strong,
+    storage::{StoreError, commit::CommitQueue, disk_space, meta, rows},
+    strong::StrongCoordinator,
     tasks::Tasks,
-    testing::{faults::StandingFaults, faulty_store::Faults},
+    testing::{faults::ActiveFaults, faulty_store::StoreFaults},
     threads::Scope,
 };
 
@@ -60,41 +60,41 @@ mod requests;
 mod status;
 mod views;
 
-/// What a node is made of.
-pub struct Parts {
-    /// Which member it is.
+/// The dependencies and settings from which a node is built.
+pub struct NodeParts {
+    /// The node's ID.
     pub id: NodeId,
-    /// The view it starts with.
+    /// The initial view.
     pub view: Arc<View>,
     /// The cluster's secret.
-    pub secret: Secret,
-    /// Its way to the others.
+    pub secret: ClusterSecret,
+    /// The transport to the other nodes.
     pub transport: Arc<dyn Transport>,
     /// The log of membership changes.
     pub log: Arc<dyn MembershipLog>,
-    /// Its store and writer.
-    pub disk: Arc<Disk>,
-    /// What time it is.
+    /// The store and its commit queue.
+    pub disk: Arc<CommitQueue>,
+    /// The time source.
     pub clock: Arc<dyn Clock>,
-    /// What is known of its memory.
-    pub past: Past,
-    /// 64 random bits, drawn for this start. Incarnations and first counters are made of them, so no two starts may have the
-    /// same.
+    /// The known history of the data directory, including any detected data loss.
+    pub disk_history: DiskHistory,
+    /// 64 random bits generated for this start. Incarnations and initial counters are derived from
+    /// them, so they must differ between starts.
     pub start_id: u64,
-    /// How much it keeps for others.
+    /// Limits on stored hints.
     pub hint_limits: HintLimits,
-    /// How long it takes to read everything once in the background.
+    /// Duration of one full background scan for corruption.
     pub scrub_period: Duration,
     /// See [`Timers::recovery_delay`](crate::config::Timers::recovery_delay).
     pub recovery_delay: Duration,
-    /// What the node does after a start if a replica is unreachable.
+    /// The behavior after a start if a replica is unreachable.
     pub unverified_start: UnverifiedStart,
-    /// The pause between two rounds of tombstone collection. None, on all nodes of a cluster, keeps tombstones and expired values:
-    /// for tests that look at them.
-    pub collection_period: Option<Duration>,
-    /// How far its wall clock may be from the others'.
+    /// The interval between garbage collection rounds. Setting `None` on all nodes retains
+    /// tombstones and expired values, for tests that inspect them.
+    pub gc_period: Option<Duration>,
+    /// Maximum offset from the peers' wall clocks.
     pub clock_bound: Duration,
-    /// What is known of its own certificate; shown in its status.
+    /// The state of the node's certificate, shown in its status.
     pub certificate: Arc<CertificateState>,
 }
 
@@ -105,11 +105,11 @@ pub struct Node {
     permissions: Arc<Permissions>,
     access_barrier: AccessBarrier,
     membership: Arc<Membership>,
-    strong: Arc<Strong>,
+    strong: Arc<StrongCoordinator>,
     coordinator: Arc<Coordinator>,
     backups: Arc<Backups>,
-    repair: Arc<Repair>,
-    collection: Arc<Collection>,
+    repair: Arc<AntiEntropy>,
+    collector: Arc<GarbageCollector>,
     rebalance: Arc<Rebalance>,
     clock: Arc<dyn Clock>,
     tasks: Arc<Tasks>,
@@ -118,47 +118,51 @@ pub struct Node {
     activity: Arc<Activity>,
     load_shedder: Arc<LoadShedder>,
     fair_shares: Arc<FairShares>,
-    /// One view is adopted after the other.
-    adopting: Semaphore,
+    /// Serializes the adoption of views.
+    adoption_lock: Semaphore,
     certificate: Arc<CertificateState>,
-    /// The peers to name at a clean stop.
+    /// The peers to record as witnesses at a clean stop.
     witnesses: OnceLock<Vec<NodeId>>,
     /// Set only if fault injection is allowed.
-    standing_faults: OnceLock<Arc<StandingFaults>>,
+    active_faults: OnceLock<Arc<ActiveFaults>>,
     started: Instant,
 }
 
 impl Node {
-    /// Starts a node: counts this start as unclean until it is stopped in order, and begins to watch its peers. It serves
-    /// nobody before [`Node::rise`]. If it is known to have lost something, its store remembers that from here on.
+    /// Starts a node and its heartbeats. The start counts as unclean until the node is stopped
+    /// cleanly, and any known data loss is persisted. The node serves no requests before
+    /// [`Node::start_serving`].
     ///
     /// # Errors
     /// The storage failed.
     ///
     /// # Panics
-    /// If the view does not know the node.
-    pub async fn start(parts: Parts) -> Result<Arc<Node>, StoreError> {
-        assert!(parts.view.member(parts.id).is_some(), "whoever builds a node has looked it up");
-        let Parts { id, view, secret, transport, log, disk, clock, .. } = parts;
-        let past = match (parts.past, disk.lost()) {
-            (Past::Lost(why), _) => Past::Lost(why),
-            (Past::None | Past::Whole, Some(why)) => Past::Lost(why.into()),
-            (past @ (Past::None | Past::Whole), None) => past,
+    /// Panics if the node is not a member of the view.
+    pub async fn start(parts: NodeParts) -> Result<Arc<Node>, StoreError> {
+        assert!(parts.view.member(parts.id).is_some(), "the node must be a member of the view");
+        let NodeParts { id, view, secret, transport, log, disk, clock, .. } = parts;
+        let disk_history = match (parts.disk_history, disk.lost()) {
+            (DiskHistory::Lost(reason), _) => DiskHistory::Lost(reason),
+            (DiskHistory::None | DiskHistory::Intact, Some(reason)) => {
+                DiskHistory::Lost(reason.into())
+            }
+            (disk_history @ (DiskHistory::None | DiskHistory::Intact), None) => disk_history,
         };
-        let (began, past) =
-            startup::begin(&disk, &view, parts.start_id, clock.wall_ms(), past).await?;
+        let (boot_info, disk_history) =
+            startup::record_start(&disk, &view, parts.start_id, clock.wall_ms(), disk_history)
+                .await?;
 
         let tasks = Arc::new(Tasks::default());
         let traces = Arc::new(Traces::new(id, clock.clone()));
         let request_stats = Arc::new(RequestStats::default());
-        let hedge = Arc::new(Hedge::default());
+        let hedge = Arc::new(HedgePolicy::default());
         let activity = Arc::new(Activity::new(clock.now()));
 
         // Each subsystem is built from the ones before it.
         let access_barrier = AccessBarrier::new(transport, view.bucket_n());
         let cluster = Arc::new(Cluster::open(
             id,
-            began.id,
+            boot_info.id,
             view,
             secret,
             Arc::new(access_barrier.clone()),
@@ -170,8 +174,8 @@ impl Node {
         let lifecycle = Arc::new(Lifecycle::new(
             cluster.clone(),
             disk.clone(),
-            began,
-            past,
+            boot_info,
+            disk_history,
             parts.unverified_start,
         ));
         let replica = Arc::new(LocalReplica::open(
@@ -188,7 +192,7 @@ impl Node {
             replica.buckets.distrust_access();
         }
         let permissions = Arc::new(Permissions::new(replica.buckets.clone()));
-        let strong = Arc::new(Strong::new(
+        let strong = Arc::new(StrongCoordinator::new(
             replica.clone(),
             traces.clone(),
             request_stats.clone(),
@@ -203,17 +207,17 @@ impl Node {
             hedge,
         ));
         let backups = Arc::new(Backups::new(replica.clone(), activity.clone()));
-        let repair = Arc::new(Repair::new(replica.clone(), strong.clone(), activity.clone()));
-        let collection = Arc::new(Collection::new(
+        let repair = Arc::new(AntiEntropy::new(replica.clone(), strong.clone(), activity.clone()));
+        let collector = Arc::new(GarbageCollector::new(
             replica.clone(),
             coordinator.clone(),
             repair.clone(),
             activity.clone(),
-            parts.collection_period,
+            parts.gc_period,
         ));
         let rebalance = Arc::new(Rebalance::new(
             replica.clone(),
-            collection.clone(),
+            collector.clone(),
             log.clone(),
             activity.clone(),
             load_shedder.clone(),
@@ -229,7 +233,7 @@ impl Node {
             coordinator,
             backups,
             repair,
-            collection,
+            collector,
             rebalance,
             clock,
             tasks,
@@ -238,34 +242,35 @@ impl Node {
             activity,
             load_shedder,
             fair_shares: Arc::default(),
-            adopting: Semaphore::new(1),
+            adoption_lock: Semaphore::new(1),
             certificate: parts.certificate,
             witnesses: OnceLock::new(),
-            standing_faults: OnceLock::new(),
+            active_faults: OnceLock::new(),
         });
 
         log.attach(&node.membership);
         node.tasks.spawn(node.clone().follow_views());
-        node.tasks.spawn(disk_space::watch(node.replica.disk_space.clone()));
-        node.tasks.spawn(scrub::watch(node.repair.clone(), parts.scrub_period));
+        node.tasks.spawn(disk_space::monitor(node.replica.disk_space.clone()));
+        node.tasks.spawn(scrub::scrub_loop(node.repair.clone(), parts.scrub_period));
         for other in node.cluster.others() {
-            node.tasks.spawn(heartbeat::watch(node.clone(), other));
+            node.tasks.spawn(heartbeat::heartbeat_loop(node.clone(), other));
         }
         Ok(node)
     }
 
-    /// Finds out whether it may go on under its incarnation, and begins to serve. Whoever starts a node lets its peers reach
-    /// it first.
+    /// Determines the node's incarnation and starts serving. The caller must first make the node
+    /// reachable by its peers.
     ///
     /// # Errors
-    /// The storage failed, the data of a cluster's only node are gone, or another process serves under its name.
-    pub async fn rise(self: &Arc<Self>) -> Result<(), StoreError> {
-        let (risen, outcome) = oneshot::channel();
-        let (node, past) = (self.clone(), self.replica.lifecycle.past.clone());
-        // a task of the node's: whoever ends the node ends this, wherever it waits
+    /// The storage failed, the cluster's only node has lost its data, or another process uses the
+    /// node's ID.
+    pub async fn start_serving(self: &Arc<Self>) -> Result<(), StoreError> {
+        let (sender, outcome) = oneshot::channel();
+        let (node, disk_history) = (self.clone(), self.replica.lifecycle.disk_history.clone());
+        // Run as one of the node's tasks, so that stopping the node cancels it.
         self.tasks.spawn(async move {
-            let actor = startup::rise(&node.replica, past).await;
-            let _ = risen.send(actor.and_then(|actor| node.serve_as(actor)));
+            let actor = startup::announce_start(&node.replica, disk_history).await;
+            let _ = sender.send(actor.and_then(|actor| node.serve_as(actor)));
         });
         outcome.await.unwrap_or_else(|_| Err(StoreError("the node is stopping".into())))
     }
@@ -280,7 +285,7 @@ impl Node {
     /// Returns the reachable peers with which the node has not synchronized since its start. The
     /// longer repair after a known data loss is reported separately.
     fn unsynchronized_peers(&self) -> Vec<NodeId> {
-        let is_repairing = self.replica.doubt.covers_any_partition();
+        let is_repairing = self.replica.unverified.covers_any_partition();
         let mut peers = self.cluster.others();
         peers.retain(|peer| {
             let is_pending = || !self.replica.lifecycle.recovery.pending_with(*peer).is_empty();
@@ -291,70 +296,82 @@ impl Node {
         peers
     }
 
-    /// Begins to serve, under this name.
+    /// Starts serving as the given actor and spawns the background tasks.
     fn serve_as(self: &Arc<Self>, actor: Actor) -> Result<(), StoreError> {
-        assert!(self.replica.lifecycle.actor().is_none(), "a node rises once");
-        self.replica.lifecycle.go_on_as(actor)?;
-        self.cluster.confirm_view(); // there may be nobody to hear
+        assert!(self.replica.lifecycle.actor().is_none(), "a node starts serving only once");
+        self.replica.lifecycle.set_actor(actor)?;
+        self.cluster.confirm_view(); // There may be no peers to wait for.
         for other in self.cluster.others() {
-            self.care_for(other);
+            self.start_repair_tasks(other);
             self.repair.advance_recovery(other);
         }
-        for gone in
+        for former_member in
             self.replica.hints.targets().into_iter().filter(|to| self.view().member(*to).is_none())
         {
-            self.tasks.spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), gone));
+            self.tasks
+                .spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), former_member));
         }
-        self.tasks.spawn(rebalancer::watch(self.rebalance.clone()));
+        self.tasks.spawn(rebalancer::leader_loop(self.rebalance.clone()));
         self.tasks.spawn(trees::grow(self.replica.clone()));
-        self.tasks.spawn(revision_floor::maintain(self.replica.clone()));
-        self.tasks.spawn(quarantine::watch(self.replica.clone()));
+        self.tasks.spawn(min_revision::maintain(self.replica.clone()));
+        self.tasks.spawn(quarantine::recovery_loop(self.replica.clone()));
         self.tasks.spawn(repair::ranges::verify(self.replica.clone()));
         self.tasks.spawn(repair::ranges::repair(self.replica.clone()));
-        self.tasks.spawn(rebalance::copy::watch(self.rebalance.clone()));
-        self.tasks.spawn(rebalance::clean::watch(self.rebalance.clone()));
-        self.tasks.spawn(buckets::purge::watch(self.replica.clone(), self.activity.clone()));
-        if let Some(period) = self.collection.period {
-            self.tasks.spawn(collection::sweep::watch(self.collection.clone(), period));
-            self.tasks.spawn(collection::round::lead(self.collection.clone(), period));
+        self.tasks.spawn(rebalance::copy::copy_loop(self.rebalance.clone()));
+        self.tasks.spawn(rebalance::clean::cleanup_loop(self.rebalance.clone()));
+        self.tasks.spawn(buckets::purge::purge_loop(self.replica.clone(), self.activity.clone()));
+        if let Some(period) = self.collector.period {
+            self.tasks.spawn(gc::sweep::sweep_loop(self.collector.clone(), period));
+            self.tasks.spawn(gc::round::leader_loop(self.collector.clone(), period));
         }
         Ok(())
     }
 
-    /// Begins to bring a member what it misses. Ends by itself when it is a member no longer.
-    fn care_for(self: &Arc<Self>, other: NodeId) {
+    /// Starts hinted handoff and anti-entropy for a member. The tasks end when it leaves the
+    /// cluster.
+    fn start_repair_tasks(self: &Arc<Self>, other: NodeId) {
         self.tasks.spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), other));
-        let collection = self.collection.clone();
-        let catch_up = move |doubted| {
-            let collection = collection.clone();
-            async move { catch_up::with(&collection, other, &doubted, Compare::IfBehind).await }
+        let collector = self.collector.clone();
+        let catch_up = move |unverified_partitions| {
+            let collector = collector.clone();
+            async move {
+                catch_up::with_peer(
+                    &collector,
+                    other,
+                    &unverified_partitions,
+                    CompareMode::IfBehind,
+                )
+                .await
+            }
         };
-        self.tasks.spawn(repair::exchange::compare_with(self.repair.clone(), other, catch_up));
+        self.tasks.spawn(repair::backoff::compare_with(self.repair.clone(), other, catch_up));
     }
 
-    /// Chooses the witnesses of a clean stop among the peers that answer now. Call it before the
-    /// transport is closed; otherwise [`Node::stop`] relies on the failure detector.
+    /// Chooses the witnesses of a clean stop among the peers that currently respond. Call it before
+    /// the transport is closed; otherwise [`Node::stop`] relies on the failure detector.
     pub async fn prepare_stop(&self) {
         let candidates = self.replica.lifecycle.recovery.next_witnesses();
-        let _ = self.witnesses.set(startup::answering(&self.replica, &candidates).await);
+        let _ = self.witnesses.set(startup::responsive_peers(&self.replica, &candidates).await);
     }
 
-    /// Stops in order: ends what runs in the background, notes that nothing is missing, and makes no event after that.
+    /// Stops cleanly: aborts the background tasks, writes the clean-shutdown marker, and creates no
+    /// further events.
     ///
     /// # Errors
-    /// The storage failed; then the next start counts as unclean.
+    /// The storage failed. The next start then counts as unclean.
     pub async fn stop(&self) -> Result<(), StoreError> {
         self.halt();
         let witnesses =
             self.witnesses.get_or_init(|| self.replica.lifecycle.recovery.next_witnesses());
-        let witnesses = postcard::to_stdvec(witnesses).expect("node IDs are plain data");
+        let witnesses = postcard::to_stdvec(witnesses).expect("serializing node IDs cannot fail");
         let write = meta::write(Bytes::from_static(rows::CLEAN), &witnesses);
-        let settled = self.replica.disk.write(vec![write], Ack::Durable);
-        self.replica.disk.close(); // before the await: an event made after the note would not be covered by it
-        settled.done().await
+        let commit = self.replica.disk.write(vec![write], AckLevel::Durable);
+        // Close before awaiting: the marker would not cover an event created after it.
+        self.replica.disk.close();
+        commit.done().await
     }
 
-    /// Ends what runs in the background, and no more: what a crash does.
+    /// Aborts the background tasks without any cleanup, as in a crash.
     pub fn halt(&self) {
         self.tasks.abort_all();
         self.cluster.halt();
@@ -371,7 +388,7 @@ impl Node {
     }
 
     /// Returns the store.
-    pub fn disk(&self) -> &Arc<Disk> {
+    pub fn disk(&self) -> &Arc<CommitQueue> {
         &self.replica.disk
     }
 
@@ -383,30 +400,30 @@ impl Node {
         acknowledged == all && !self.view().partitions().all().any(is_pending)
     }
 
-    /// Notes what operators do, and who is refused, from now on.
-    pub fn audit_in(&self, log: AuditLog) {
-        self.permissions.audit_in(log);
+    /// Records operator actions and denied requests in the given audit log from now on.
+    pub fn set_audit_log(&self, log: AuditLog) {
+        self.permissions.set_audit_log(log);
     }
 
-    /// The root of the tree of a partition's buckets with so many copies; none if this node does not keep it. For tests: it
-    /// must be what the digests on the disk say.
+    /// Returns the Merkle root for a partition's buckets with replication factor `n`, or `None` if
+    /// this node has no such tree. Tests compare it with the digests on disk.
     pub fn root(&self, partition: Partition, n: u8) -> Option<u64> {
         self.replica.trees.root(TreeName { partition, n })
     }
 
-    /// It may be broken on purpose, by whoever may command that. For the node's life.
-    pub fn allow_faults(&self, standing: Arc<StandingFaults>) {
-        let _ = self.standing_faults.set(standing);
+    /// Allows authorized callers to inject faults until the node stops.
+    pub fn allow_faults(&self, active: Arc<ActiveFaults>) {
+        let _ = self.active_faults.set(active);
     }
 
-    /// Waits at some steps of moves when it is commanded to.
-    pub fn obey(&self, faults: Arc<Faults>) {
-        self.rebalance.obey(faults);
+    /// Lets injected faults pause certain steps of partition moves.
+    pub fn set_fault_hooks(&self, faults: Arc<StoreFaults>) {
+        self.rebalance.set_fault_hooks(faults);
     }
 
-    /// Begins no comparisons with other owners until told otherwise. For tests that look at hints or reads alone.
-    /// Meanwhile recovery after a start trusts the disk and fetches nothing.
-    pub fn hold_exchange(&self, held: bool) {
-        self.repair.hold(held);
+    /// Pauses or resumes anti-entropy, for tests that exercise only hints or read repair. While it
+    /// is paused, recovery after a start trusts the disk and fetches nothing.
+    pub fn pause_anti_entropy(&self, paused: bool) {
+        self.repair.set_paused(paused);
     }
 }

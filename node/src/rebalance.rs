@@ -1,19 +1,21 @@
-//! Rebalancing: what a node does while partitions move.
+//! Rebalancing: a node's work while partitions move.
 //!
 //! ```text
-//!   joint   who takes a seat copies from the one who held it        copy.rs, pages from send.rs, tree by differ.rs
-//!   done    all of it is on stable storage here; the leader finishes the move
-//!   new     who owns no longer hands over what it still holds       clean.rs, asked of cover.rs
+//!   joint   the new owner copies from the slot's previous owner      copy.rs, send.rs, diff.rs
+//!   done    the copy is on stable storage; the leader finishes the move
+//!   new     the former owner hands off and deletes its rows          clean.rs, cover.rs
 //! ```
 //!
-//! A **session** is one move of one partition, named by the epoch in which it became joint. A source answers only if its
-//! own view, fsynced, has this very session: so from its first answer on it refuses everything planned before, and what it
-//! holds by then is all there is to copy. A page is joined only while this node's view has the session. What is copied in
-//! one session says nothing in another.
+//! A **session** is one move of one partition, identified by the epoch in which the partition
+//! became joint. A source responds only if its own fsynced view has the same session. From its
+//! first response on, it therefore rejects all requests planned earlier, and its data at that point
+//! is everything that must be copied. A page is joined only while this node's view has the session,
+//! and a copy from one session does not count for another.
 //!
-//! Nothing about a copy is kept on the disk but the rows themselves: after a crash the trees tell what is there already.
+//! Copy progress is not persisted. After a crash, the Merkle trees show which rows are already
+//! present.
 //!
-//! This file is what is known of the moves, and how much may be done at a time.
+//! This module tracks the progress of moves and limits their concurrency.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Epoch, NodeId, Owners, Partition, View, leaving};
+use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, View, leaving};
 use atoll_wire::{MoveReport, MovesReport};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -29,18 +31,18 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::{
     clock::Clock,
     cluster::Cluster,
-    collection::Collection,
+    gc::GarbageCollector,
     membership::MembershipLog,
     mutation::{self, Mutation},
     replica::LocalReplica,
     request::{activity::Activity, load_shedding::LoadShedder},
-    testing::faulty_store::{Faults, Step},
+    testing::faulty_store::{MoveStep, StoreFaults},
 };
 
 pub(crate) mod clean;
 pub(crate) mod copy;
 mod cover;
-mod differ;
+mod diff;
 pub(crate) mod job;
 mod join;
 pub(crate) mod rebalancer;
@@ -49,111 +51,113 @@ mod send;
 pub(crate) use cover::covers;
 pub(crate) use send::send_page;
 
-/// Partitions copied at the same time. The others wait their turn, those that wait for a source do not count.
-const PARTITIONS_AT_ONCE: usize = 4;
+/// Maximum number of partitions copied concurrently. Copies waiting for a source do not count.
+const CONCURRENT_PARTITIONS_MAX: usize = 4;
 
-/// Pages asked for and not yet applied, at the same time. Each holds about a megabyte, or a single larger state. While
-/// clients are served it is one.
-const PAGES_AT_ONCE: u32 = 12;
+/// Maximum number of pages requested but not yet applied. Each holds about 1 MB, or a single larger
+/// state. The limit is 1 while the node is serving clients.
+const CONCURRENT_PAGES_MAX: u32 = 12;
 
-/// Pages made for others at the same time. While clients are served it is one.
-const SENT_AT_ONCE: u32 = 8;
+/// Maximum number of pages built concurrently for other nodes. The limit is 1 while the node is
+/// serving clients.
+const CONCURRENT_SENDS_MAX: u32 = 8;
 
-/// While clients are served, how many times as long as it works a copy rests: it takes a fifth of a node's time at most.
-const REST_PER_WORK: u32 = 4;
+/// Pause as a multiple of work time while the node is serving clients. Limits a copy to a fifth of
+/// the node's time.
+const PAUSE_PER_WORK: u32 = 4;
 
-/// How many times as long it rests in addition as others had to wait for their turn: where the processor is short, those
-/// who wait are clients.
-const REST_PER_WAIT: u32 = 16;
+/// Additional pause as a multiple of the scheduling delay. When CPU is scarce, that delay is
+/// affecting client requests.
+const PAUSE_PER_WAIT: u32 = 16;
 
-/// The longest rest.
-const REST_MAX: Duration = Duration::from_millis(250);
+/// Maximum throttling pause.
+const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// How often a step that is held on command looks whether it still is.
-const HELD_FOR: Duration = Duration::from_millis(50);
+/// Interval at which a step paused by fault injection checks whether it may continue.
+const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a node knows of moves.
+/// A node's rebalancing state and concurrency limits.
 pub(crate) struct Rebalance {
     cluster: Arc<Cluster>,
     replica: Arc<LocalReplica>,
-    /// Fetches the floors of a partition after it is copied.
-    collection: Arc<Collection>,
-    /// Delays the removal of stray rows while a backup starts.
+    /// Fetches the GC watermarks of a partition after it is copied.
+    collector: Arc<GarbageCollector>,
+    /// The membership log, through which the leader starts and finishes moves.
     log: Arc<dyn MembershipLog>,
     clock: Arc<dyn Clock>,
     activity: Arc<Activity>,
     load_shedder: Arc<LoadShedder>,
-    state: Mutex<State>,
-    places: Semaphore,
-    pages: Semaphore,
-    sent: Semaphore,
-    faults: OnceLock<Arc<Faults>>,
+    state: Mutex<RebalanceState>,
+    partition_permits: Semaphore,
+    page_permits: Semaphore,
+    send_permits: Semaphore,
+    faults: OnceLock<Arc<StoreFaults>>,
 }
 
 #[derive(Default)]
-struct State {
+struct RebalanceState {
     /// The moves that this node takes part in.
-    books: BTreeMap<Partition, Book>,
-    /// Per partition the last session that was copied wholly.
+    moves: BTreeMap<Partition, MoveSessionProgress>,
+    /// The last completely copied session of each partition.
     copied: BTreeMap<Partition, Epoch>,
-    /// Who took the seat that this node had.
+    /// The node that took over this node's replica slot in each partition.
     successors: BTreeMap<Partition, NodeId>,
-    /// Why voters that are wanted could not be had, from whoever keeps them (`membership/steward`).
-    voters_wait: String,
+    /// The reason that a pending change of voters is blocked, as set by the rebalancer.
+    voter_change_blocker: String,
 }
 
-/// How one session goes.
-struct Book {
+/// The progress of one move session.
+struct MoveSessionProgress {
     session: Epoch,
     joins: bool,
     keys: u64,
     bytes: u64,
-    /// Tokens that are to be copied, and those that are.
+    /// The total number of tokens to copy, and the number copied so far.
     tokens: (u128, u128),
     waits_for: Option<NodeId>,
 }
 
-/// How the moves go that this node takes part in.
+/// Returns the progress of the moves that this node takes part in.
 pub(crate) fn report(rebalance: &Rebalance) -> MovesReport {
-    let log = rebalance.log.standing();
+    let log = rebalance.log.status();
     let view = rebalance.cluster.view();
     rebalance.follow(&view, rebalance.cluster.id);
     let state = rebalance.state.lock();
-    let of = |(partition, book): (&Partition, &Book)| {
-        let total = match book.joins {
-            true => book.total(),
+    let move_report = |(partition, progress): (&Partition, &MoveSessionProgress)| {
+        let total = match progress.joins {
+            true => progress.total(),
             false => rebalance.replica.trees.keys(*partition),
         };
         MoveReport {
             partition: partition.0,
-            session: book.session.0,
-            joins: book.joins,
-            keys: (book.keys, total.max(book.keys)),
-            bytes: book.bytes,
-            done: book.joins && state.has_copied(*partition, book.session),
-            waits_for: book.waits_for.map(|node| node.0),
+            session: progress.session.0,
+            is_joining: progress.joins,
+            keys: (progress.keys, total.max(progress.keys)),
+            bytes: progress.bytes,
+            done: progress.joins && state.has_copied(*partition, progress.session),
+            waits_for: progress.waits_for.map(|node| node.0),
         }
     };
-    let rows: Vec<MoveReport> = state.books.iter().map(of).collect();
-    // as long as nobody has looked there may be one
-    let strays = rebalance.replica.strays();
-    let unknown = u64::from(strays.surveyed != Some(view.epoch()));
+    let rows: Vec<MoveReport> = state.moves.iter().map(move_report).collect();
+    // Until the survey for this view has run, assume that there is an orphaned row.
+    let orphans = rebalance.replica.orphans();
+    let unknown = u64::from(orphans.surveyed != Some(view.epoch()));
     MovesReport {
         leader: log.leader.map(|leader| leader.0),
         voters_reachable: log.voters_reachable,
         frozen: log.frozen,
-        voters_wait: if log.leads { state.voters_wait.clone() } else { String::new() },
-        strays: strays.counts.values().sum::<u64>() + unknown,
+        voters_wait: if log.is_leader { state.voter_change_blocker.clone() } else { String::new() },
+        orphans: orphans.counts.values().sum::<u64>() + unknown,
         hints: rebalance.replica.hints.total(),
         ..MovesReport::default()
     }
-    .with(&rows)
+    .with_moves(&rows)
 }
 
 impl Rebalance {
     pub(crate) fn new(
         replica: Arc<LocalReplica>,
-        collection: Arc<Collection>,
+        collector: Arc<GarbageCollector>,
         log: Arc<dyn MembershipLog>,
         activity: Arc<Activity>,
         load_shedder: Arc<LoadShedder>,
@@ -162,67 +166,76 @@ impl Rebalance {
             cluster: replica.cluster.clone(),
             clock: replica.clock.clone(),
             replica,
-            collection,
+            collector,
             log,
             activity,
             load_shedder,
             state: Mutex::default(),
-            places: Semaphore::new(PARTITIONS_AT_ONCE),
-            pages: Semaphore::new(PAGES_AT_ONCE as usize),
-            sent: Semaphore::new(SENT_AT_ONCE as usize),
+            partition_permits: Semaphore::new(CONCURRENT_PARTITIONS_MAX),
+            page_permits: Semaphore::new(CONCURRENT_PAGES_MAX as usize),
+            send_permits: Semaphore::new(CONCURRENT_SENDS_MAX as usize),
             faults: OnceLock::new(),
         }
     }
 
-    /// Some steps wait on command from now on.
-    pub(crate) fn obey(&self, faults: Arc<Faults>) {
-        let _ = self.faults.set(faults); // whoever commands does so for the node's life
+    /// Lets injected faults pause certain steps.
+    pub(crate) fn set_fault_hooks(&self, faults: Arc<StoreFaults>) {
+        let _ = self.faults.set(faults); // The hooks are set once per process.
     }
 
-    /// Waits as long as this step is held on command. Whoever commands it reads in the log that it has come so far.
-    async fn hold(&self, partition: Partition, step: Step) {
+    /// Waits while fault injection holds this step, and logs that the step was reached.
+    async fn hold(&self, partition: Partition, step: MoveStep) {
         let is_held = || self.faults.get().is_some_and(|faults| faults.holds(step));
         if is_held() {
-            tracing::info!(%partition, ?step, "held on command");
+            tracing::info!(%partition, ?step, "paused by fault injection");
         }
         while is_held() {
-            tokio::time::sleep(HELD_FOR).await;
+            tokio::time::sleep(HOLD_POLL_INTERVAL).await;
         }
     }
 
-    /// The books follow the view: they are of its sessions.
+    /// Updates the tracked moves to match the sessions in the view.
     fn follow(&self, view: &View, me: NodeId) {
         let mut state = self.state.lock();
-        state.books.retain(|partition, book| {
-            view.moves().contains_key(partition) && view.last_changed(*partition) == book.session
+        state.moves.retain(|partition, progress| {
+            view.moves().contains_key(partition)
+                && view.last_changed(*partition) == progress.session
         });
         for partition in view.moves().keys() {
-            let Owners::Joint { old, new } = view.owners(*partition) else { continue };
+            let PartitionOwners::Joint { old, new } = view.owners(*partition) else { continue };
             let joins = job::needed(view, *partition).iter().any(|(_, to)| *to == me);
             if joins || leaving(old, new).contains(&me) {
                 let session = view.last_changed(*partition);
-                state.books.entry(*partition).or_insert_with(|| Book::of(session, joins));
+                state
+                    .moves
+                    .entry(*partition)
+                    .or_insert_with(|| MoveSessionProgress::new(session, joins));
             }
-            if let Some(seat) = old.iter().position(|owner| *owner == me)
-                && let Some(successor) = new.get(seat)
+            if let Some(slot) = old.iter().position(|owner| *owner == me)
+                && let Some(successor) = new.get(slot)
             {
                 state.successors.insert(*partition, *successor);
             }
         }
     }
 
-    /// Enters something into the book of a session, if it still is one.
-    fn book(&self, partition: Partition, session: Epoch, enter: impl FnOnce(&mut Book)) {
+    /// Updates the progress of a session if it is still current.
+    fn update_progress(
+        &self,
+        partition: Partition,
+        session: Epoch,
+        update: impl FnOnce(&mut MoveSessionProgress),
+    ) {
         let mut state = self.state.lock();
-        if let Some(book) = state.books.get_mut(&partition)
-            && book.session == session
+        if let Some(progress) = state.moves.get_mut(&partition)
+            && progress.session == session
         {
-            enter(book);
+            update(progress);
         }
     }
 
-    /// Everything of this session is here, on stable storage.
-    fn copied(&self, partition: Partition, session: Epoch) {
+    /// Records that all data of this session is on local stable storage.
+    fn mark_copied(&self, partition: Partition, session: Epoch) {
         self.state.lock().copied.insert(partition, session);
     }
 
@@ -230,23 +243,24 @@ impl Rebalance {
         self.state.lock().has_copied(partition, session)
     }
 
-    /// A turn to ask for a page and to join it.
-    async fn page(&self) -> SemaphorePermit<'_> {
-        turn(self, &self.pages, PAGES_AT_ONCE).await
+    /// Acquires a permit to fetch and join one page.
+    async fn acquire_page_permit(&self) -> SemaphorePermit<'_> {
+        acquire_permit(self, &self.page_permits, CONCURRENT_PAGES_MAX).await
     }
 
-    /// A turn to make a page for somebody.
-    async fn sends(&self) -> SemaphorePermit<'_> {
-        turn(self, &self.sent, SENT_AT_ONCE).await
+    /// Acquires a permit to build one page for another node.
+    async fn acquire_send_permit(&self) -> SemaphorePermit<'_> {
+        acquire_permit(self, &self.send_permits, CONCURRENT_SENDS_MAX).await
     }
 
-    /// Voters that are wanted could not be had, and why; empty = no others are wanted.
-    pub(crate) fn voters_wait(&self, why: String) {
-        self.state.lock().voters_wait = why;
+    /// Sets the reason that a change of voters is blocked. An empty string means that none is
+    /// pending.
+    pub(crate) fn set_voter_change_blocker(&self, reason: String) {
+        self.state.lock().voter_change_blocker = reason;
     }
 }
 
-impl State {
+impl RebalanceState {
     fn has_copied(&self, partition: Partition, session: Epoch) -> bool {
         match self.copied.get(&partition) {
             Some(_) if mutation::is_on(Mutation::AcceptDeadSession) => true,
@@ -255,12 +269,13 @@ impl State {
     }
 }
 
-impl Book {
-    fn of(session: Epoch, joins: bool) -> Book {
-        Book { session, joins, keys: 0, bytes: 0, tokens: (0, 0), waits_for: None }
+impl MoveSessionProgress {
+    fn new(session: Epoch, joins: bool) -> MoveSessionProgress {
+        MoveSessionProgress { session, joins, keys: 0, bytes: 0, tokens: (0, 0), waits_for: None }
     }
 
-    /// About how many keys there are to be copied. Tokens are hashes: keys lie evenly among them.
+    /// Estimates the total number of keys to copy. Tokens are hashes, so keys are evenly
+    /// distributed.
     fn total(&self) -> u64 {
         let (all, copied) = self.tokens;
         let total = (u128::from(self.keys) * (all >> 16)).checked_div(copied >> 16);
@@ -268,28 +283,32 @@ impl Book {
     }
 }
 
-/// One of some turns; while clients are served, all of them.
-async fn turn<'a>(rebalance: &Rebalance, turns: &'a Semaphore, all: u32) -> SemaphorePermit<'a> {
+/// Acquires one permit, or all of them while the node is serving clients.
+async fn acquire_permit<'a>(
+    rebalance: &Rebalance,
+    semaphore: &'a Semaphore,
+    all: u32,
+) -> SemaphorePermit<'a> {
     let wanted = if is_busy(rebalance) { all } else { 1 };
-    turns.acquire_many(wanted).await.expect("it is never closed")
+    semaphore.acquire_many(wanted).await.expect("the semaphore is never closed")
 }
 
-/// Whether clients have been served lately.
+/// Returns true if the node has served clients recently.
 pub(crate) fn is_busy(rebalance: &Rebalance) -> bool {
     rebalance.activity.is_busy(rebalance.clock.now())
 }
 
-/// Lets others run; while clients are served, for several times as long as the work took, and longer the longer whoever is
-/// ready to run has to wait for it. If the node can hardly keep up with them, as long as ever.
-async fn rest(rebalance: &Rebalance, worked: Duration) {
+/// Yields to other tasks. While the node is serving clients, also sleeps in proportion to the work
+/// time and the scheduling delay, or for the maximum pause if the node is overloaded.
+async fn throttle(rebalance: &Rebalance, worked: Duration) {
     let ready = rebalance.clock.now();
-    tokio::task::yield_now().await; // behind all who are ready
+    tokio::task::yield_now().await; // Let all ready tasks run first.
     if is_busy(rebalance) {
         let waited = rebalance.clock.now() - ready;
-        let rest = match rebalance.load_shedder.keeps_up() {
-            true => worked * REST_PER_WORK + waited * REST_PER_WAIT,
-            false => REST_MAX,
+        let pause = match rebalance.load_shedder.keeps_up() {
+            true => worked * PAUSE_PER_WORK + waited * PAUSE_PER_WAIT,
+            false => THROTTLE_PAUSE_MAX,
         };
-        tokio::time::sleep(rest.min(REST_MAX)).await;
+        tokio::time::sleep(pause.min(THROTTLE_PAUSE_MAX)).await;
     }
 }

@@ -1,14 +1,14 @@
-//! Merkle anti-entropy: owners find and mend what they hold differently, without anybody reading it.
+//! Merkle anti-entropy: owners find and repair their differences in the background.
 //!
-//! Every node keeps a tree per partition it owns ([`crate::replica::trees`]). Pings carry the sum of the roots that two nodes share, so
-//! equality costs nothing. When the sums differ one of the two begins a comparison ([`exchange`]): it descends to the keys
-//! that differ, waits until what was merely on its way has arrived, and mends the rest in both directions ([`mend`]). The
-//! other one answers ([`answer`]).
+//! Every node keeps a tree per owned partition ([`crate::replica::trees`]). Pings carry the sum of
+//! the roots that two nodes share, so replicas that are in sync incur no extra cost. When the sums
+//! differ, one of the two starts an [`backoff`]. It descends to the differing keys, waits for
+//! in-flight writes to arrive, and repairs the remaining keys in both directions ([`reconcile`]).
+//! The other node responds ([`responder`]).
 //!
-//! A damaged record is another matter: [`quarantine`] asks all owners for that one key.
+//! Corrupt records are handled separately: [`quarantine`] fetches each such key from all owners.
 //!
-//! This file is what is known of the comparisons with each other node: when partitions were last found to be equal, who
-//! begins, and when.
+//! This module tracks, per peer, when each partition was last in sync, and schedules the exchanges.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use std::{
 };
 
 use atoll_ring::{Epoch, NodeId, Partition, View};
-use atoll_wire::{PartitionRepair, RepairReport, RepairStarted, Roots};
+use atoll_wire::{PartitionRepair, RepairReport, RepairStarted, RootsDigest};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore},
@@ -30,247 +30,267 @@ use tokio::{
 use crate::{
     clock::Clock,
     cluster::Cluster,
-    replica::{LocalReplica, strong::forgotten, trees::TreeName},
+    replica::{LocalReplica, strong::unrecovered_partitions, trees::TreeName},
     request::activity::Activity,
     storage::{StoreError, guard::RowRange},
-    strong::Strong,
+    strong::StrongCoordinator,
 };
 
-pub(crate) mod answer;
+pub(crate) mod backoff;
 pub(crate) mod dump;
-pub(crate) mod exchange;
 pub(crate) mod handoff;
-mod mend;
 pub(crate) mod quarantine;
 pub(crate) mod ranges;
+mod reconcile;
+pub(crate) mod responder;
 pub(crate) mod scrub;
 
-/// Comparisons that one node leads at the same time. Each takes about a second for waiting alone, and every partition is
-/// to be compared with every other owner within 12 s, so a node needs several once it has more than eight peers.
+/// Maximum number of exchanges that a node leads concurrently. Each waits about a second, and every
+/// partition should be compared with every other owner within 12 s, so a node with more than eight
+/// peers needs several.
 const ROUNDS_MAX: usize = 4;
 
-/// The pause after a comparison that left nothing to be mended: at first, and at most. It doubles until both are equal:
-/// while clients write a lot, every comparison finds keys that differ only because somebody is writing them.
+/// The initial and maximum pause after an exchange that left nothing to repair. It doubles until
+/// the roots match, because under heavy writes every exchange finds keys that differ only because
+/// of in-flight writes.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 /// Replaces [`PAUSE_MIN`] during recovery after a start, when quorums wait for the comparison.
 const RECOVERY_PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// When the one who need not begin does so after all, because it has not known for so long that all is equal: writes go on,
-/// and what the other one finds only that one knows.
-const CONFIRM_AFTER: Duration = Duration::from_secs(9);
+/// Time without confirmed agreement after which the non-initiating side starts its own exchange.
+/// Under continuous writes the roots rarely match, and only the initiator learns the result of an
+/// exchange.
+const PASSIVE_SIDE_DELAY: Duration = Duration::from_secs(9);
 
-/// How long a difference is left alone while there are hints to be delivered: they bring the same, cheaper.
-const HINTS_FIRST: Duration = Duration::from_secs(8);
+/// Time for which a difference is ignored while hints are pending. They deliver the same data more
+/// cheaply.
+const HINT_DELIVERY_GRACE: Duration = Duration::from_secs(8);
 
 /// The state of anti-entropy and scrubbing, and the handles that all repair tasks use.
-pub(crate) struct Repair {
+pub(crate) struct AntiEntropy {
     cluster: Arc<Cluster>,
     replica: Arc<LocalReplica>,
     /// Finishes interrupted Paxos rounds that a comparison finds.
-    strong: Arc<Strong>,
-    /// Delays the removal of delivered hints while a backup starts.
+    strong: Arc<StrongCoordinator>,
+    /// The time source.
     clock: Arc<dyn Clock>,
     activity: Arc<Activity>,
-    pub(crate) scrubbed: scrub::Scrubbed,
+    pub(crate) scrubbed: scrub::ScrubProgress,
     started: Instant,
-    state: Mutex<State>,
-    /// Something was heard or asked that may be a reason to begin, or the view has changed.
+    state: Mutex<RepairState>,
+    /// Notified when a peer's report, an operator request or a new view may make an exchange
+    /// necessary.
     changed: Notify,
     rounds: Semaphore,
-    held: AtomicBool,
+    paused: AtomicBool,
 }
 
 #[derive(Default)]
-struct State {
-    peers: BTreeMap<NodeId, Peer>,
-    books: BTreeMap<Partition, Book>,
+struct RepairState {
+    peers: BTreeMap<NodeId, PeerRepairState>,
+    stats: BTreeMap<Partition, PartitionRepairStats>,
 }
 
-/// How things stand with one other owner.
+/// The anti-entropy state for one peer.
 #[derive(Default)]
-struct Peer {
-    /// The last sums that were compared were not equal, and since when it is so.
+struct PeerRepairState {
+    /// The time since which the root sums have differed.
     differs_since: Option<Instant>,
-    /// It may have forgotten something.
-    in_doubt: bool,
-    /// `in_doubt` and `forgotten` come from the peer's current process.
+    /// True if the peer reported that it may have lost data.
+    unverified: bool,
+    /// True if `unverified` and `forgotten` come from the peer's current process.
     has_reported: bool,
-    /// As [`Roots::forgotten`].
+    /// See [`RootsDigest::recovering_mask`].
     forgotten: u64,
-    /// Everything was equal then.
-    all_agreed: Option<Instant>,
-    /// Each tree was equal then.
-    agreed: BTreeMap<TreeName, Instant>,
-    /// Somebody wants to know now.
-    asked: bool,
+    /// The last time that all shared trees were equal.
+    all_in_sync_at: Option<Instant>,
+    /// The last time that each tree was equal.
+    in_sync_at: BTreeMap<TreeName, Instant>,
+    /// True if an operator requested an immediate exchange.
+    is_requested: bool,
     not_before: Option<Instant>,
     pause: Duration,
 }
 
-impl Peer {
-    fn agreed(&self, tree: TreeName) -> Option<Instant> {
-        self.agreed.get(&tree).copied().max(self.all_agreed)
+impl PeerRepairState {
+    fn in_sync_at(&self, tree: TreeName) -> Option<Instant> {
+        self.in_sync_at.get(&tree).copied().max(self.all_in_sync_at)
     }
 }
 
-/// What repair has done for a partition.
+/// Repair statistics for one partition.
 #[derive(Clone, Copy, Default)]
-struct Book {
+struct PartitionRepairStats {
     keys_repaired: u64,
     bytes: u64,
     backlog: u32,
 }
 
-/// How a comparison ended.
+/// The outcome of an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Round {
-    /// More was found than one comparison mends.
+enum ExchangeOutcome {
+    /// More keys differ than one exchange can repair.
     More,
-    /// Everything that was found is mended, or was on its way.
+    /// All differences were repaired or were caused by in-flight writes.
     Done,
-    /// The other one did not answer, or would not.
-    Broken,
+    /// The peer did not respond or rejected a request.
+    Failed,
 }
 
-/// When to begin.
-enum Begin {
+/// The start time of the next exchange.
+enum NextExchange {
     Now,
     At(Instant),
-    /// When something changes.
-    Whenever,
+    /// Not before the state changes.
+    OnChange,
 }
 
-/// Where a partition stands in [`Roots::forgotten`].
+/// Returns the partition's bit in [`RootsDigest::recovering_mask`].
 fn bit(partition: Partition) -> u64 {
     1 << (partition.0 % 64)
 }
 
-impl Repair {
+impl AntiEntropy {
     pub(crate) fn new(
         replica: Arc<LocalReplica>,
-        strong: Arc<Strong>,
+        strong: Arc<StrongCoordinator>,
         activity: Arc<Activity>,
     ) -> Self {
-        let peers = replica.trees.peers().into_iter().map(|peer| (peer, Peer::default())).collect();
-        Repair {
+        let peers = replica
+            .trees
+            .peers()
+            .into_iter()
+            .map(|peer| (peer, PeerRepairState::default()))
+            .collect();
+        AntiEntropy {
             cluster: replica.cluster.clone(),
             clock: replica.clock.clone(),
             started: replica.clock.now(),
             replica,
             strong,
             activity,
-            scrubbed: scrub::Scrubbed::default(),
-            state: Mutex::new(State { peers, ..State::default() }),
+            scrubbed: scrub::ScrubProgress::default(),
+            state: Mutex::new(RepairState { peers, ..RepairState::default() }),
             changed: Notify::new(),
             rounds: Semaphore::new(ROUNDS_MAX),
-            held: AtomicBool::new(false),
+            paused: AtomicBool::new(false),
         }
     }
 
-    /// Partitions have other owners from now on. What is newly shared was never compared.
+    /// Applies a new view. Newly shared trees count as never compared.
     pub(crate) fn follow(&self, view: &View) -> Result<(), StoreError> {
         let mut state = self.state.lock();
-        for (peer, known) in &mut state.peers {
-            if let Some(at) = known.all_agreed.take() {
+        for (peer, peer_state) in &mut state.peers {
+            if let Some(at) = peer_state.all_in_sync_at.take() {
                 for tree in self.replica.trees.shared(*peer).iter() {
-                    let agreed = known.agreed.entry(*tree).or_insert(at);
-                    *agreed = at.max(*agreed);
+                    let in_sync_at = peer_state.in_sync_at.entry(*tree).or_insert(at);
+                    *in_sync_at = at.max(*in_sync_at);
                 }
             }
-            known.differs_since = None;
+            peer_state.differs_since = None;
         }
         self.replica.trees.follow(view, self.cluster.id)?;
         let peers = self.replica.trees.peers();
         state.peers.retain(|peer, _| peers.contains(peer));
         for peer in peers {
-            let known = state.peers.entry(peer).or_default();
+            let peer_state = state.peers.entry(peer).or_default();
             let shared = self.replica.trees.shared(peer);
-            known.agreed.retain(|tree, _| shared.binary_search(tree).is_ok());
+            peer_state.in_sync_at.retain(|tree, _| shared.binary_search(tree).is_ok());
         }
         drop(state);
         self.changed.notify_waiters();
         Ok(())
     }
 
-    /// What a ping to this peer, or the answer to one, says. A node that does not serve yet may be in doubt before long.
-    pub(crate) fn roots(&self, peer: NodeId) -> Roots {
+    /// Returns the root summary for a ping or pong to this peer. A node that is not serving yet
+    /// reports it as unverified, since it may still detect a data loss.
+    pub(crate) fn roots(&self, peer: NodeId) -> RootsDigest {
         let vouched = self.replica.lifecycle.actor().is_some()
-            && !self.replica.doubt.covers_any_partition()
+            && !self.replica.unverified.covers_any_partition()
             && !self.replica.quarantine.has_unverified_digests(&RowRange::ALL);
-        let forgotten = forgotten(&self.replica).fold(0, |all, partition| all | bit(partition));
-        Roots { sum: self.replica.trees.sum(peer), vouched, forgotten }
+        let forgotten =
+            unrecovered_partitions(&self.replica).fold(0, |all, partition| all | bit(partition));
+        RootsDigest {
+            sum: self.replica.trees.sum(peer),
+            is_verified: vouched,
+            recovering_mask: forgotten,
+        }
     }
 
-    /// Whether a peer may say what was agreed on about strong keys of a partition.
-    pub(crate) fn knows_strong(&self, peer: NodeId, partition: Partition) -> bool {
+    /// Returns true if the peer has reported no data loss that affects the partition's strong keys.
+    pub(crate) fn has_verified_strong_keys(&self, peer: NodeId, partition: Partition) -> bool {
         let state = self.state.lock();
-        let known = state.peers.get(&peer);
-        known.is_some_and(|known| {
-            known.has_reported && !known.in_doubt && known.forgotten & bit(partition) == 0
+        let peer_state = state.peers.get(&peer);
+        peer_state.is_some_and(|peer_state| {
+            peer_state.has_reported
+                && !peer_state.unverified
+                && peer_state.forgotten & bit(partition) == 0
         })
     }
 
     /// Discards what a peer's previous process reported about lost data.
     pub(crate) fn note_restart(&self, peer: NodeId) {
-        if let Some(known) = self.state.lock().peers.get_mut(&peer) {
-            known.has_reported = false;
+        if let Some(peer_state) = self.state.lock().peers.get_mut(&peer) {
+            peer_state.has_reported = false;
         }
     }
 
-    /// Whether a peer has said that it may have lost something.
-    pub(crate) fn is_in_doubt(&self, peer: NodeId) -> bool {
-        self.state.lock().peers.get(&peer).is_some_and(|known| known.in_doubt)
+    /// Returns true if the peer has reported that it may have lost data.
+    pub(crate) fn is_recovering(&self, peer: NodeId) -> bool {
+        self.state.lock().peers.get(&peer).is_some_and(|peer_state| peer_state.unverified)
     }
 
-    /// A peer has said what it holds.
-    pub(crate) fn heard(&self, peer: NodeId, theirs: Roots, epoch: Epoch) {
-        let ours = self.roots(peer);
+    /// Records the root summary from a peer's ping or pong.
+    pub(crate) fn on_peer_roots(&self, peer: NodeId, remote: RootsDigest, epoch: Epoch) {
+        let local = self.roots(peer);
         let now = self.clock.now();
         let mut state = self.state.lock();
-        let Some(known) = state.peers.get_mut(&peer) else { return };
-        known.has_reported = true;
-        known.forgotten = theirs.forgotten;
-        known.in_doubt = !theirs.vouched; // whichever view it has: a node that lost memory makes a new one
+        let Some(peer_state) = state.peers.get_mut(&peer) else { return };
+        peer_state.has_reported = true;
+        peer_state.forgotten = remote.recovering_mask;
+        // Applies regardless of the peer's view, because a node that lost data triggers a new view.
+        peer_state.unverified = !remote.is_verified;
         if epoch != self.cluster.view().epoch() {
-            return; // not of the same partitions
+            return; // The sums cover different partitions.
         }
-        if ours.sum != theirs.sum {
-            known.differs_since.get_or_insert(now);
+        if local.sum != remote.sum {
+            peer_state.differs_since.get_or_insert(now);
         } else {
-            known.differs_since = None;
-            known.pause = Duration::ZERO;
-            if ours.vouched && theirs.vouched {
-                known.all_agreed = Some(now);
+            peer_state.differs_since = None;
+            peer_state.pause = Duration::ZERO;
+            if local.is_verified && remote.is_verified {
+                peer_state.all_in_sync_at = Some(now);
             }
-            if theirs.vouched && self.cluster.starts.is_acknowledged_by(peer) {
+            if remote.is_verified && self.cluster.starts.is_acknowledged_by(peer) {
                 let shared = self.replica.trees.shared(peer);
                 let shared = shared.iter().map(|tree| tree.partition);
                 self.replica
-                    .doubt
-                    .heard(shared.filter(|at| theirs.forgotten & bit(*at) == 0), peer);
+                    .unverified
+                    .confirm(shared.filter(|at| remote.recovering_mask & bit(*at) == 0), peer);
             }
         }
         drop(state);
         self.changed.notify_waiters();
     }
 
-    /// These trees were equal to a peer's at this time. Says nothing if either may have forgotten something.
-    fn agree(&self, peer: NodeId, trees: impl IntoIterator<Item = TreeName>, at: Instant) {
-        if self.replica.doubt.covers_any_partition() {
+    /// Records that these trees were equal to the peer's at time `at`. Ignored if either node may
+    /// have lost data.
+    fn record_in_sync(&self, peer: NodeId, trees: impl IntoIterator<Item = TreeName>, at: Instant) {
+        if self.replica.unverified.covers_any_partition() {
             return;
         }
         let mut state = self.state.lock();
-        let Some(known) = state.peers.get_mut(&peer) else { return };
-        if !known.in_doubt {
-            known.agreed.extend(trees.into_iter().map(|tree| (tree, at)));
+        let Some(peer_state) = state.peers.get_mut(&peer) else { return };
+        if !peer_state.unverified {
+            peer_state.in_sync_at.extend(trees.into_iter().map(|tree| (tree, at)));
         }
     }
 
     /// Returns the partitions that can now be synchronized with a peer for recovery after the
     /// start. A comparison counts only if it begins after the peer has moved its restart fence.
-    fn to_recover_from(&self, peer: NodeId) -> BTreeSet<Partition> {
+    fn pending_recovery_with(&self, peer: NodeId) -> BTreeSet<Partition> {
         match self.cluster.starts.is_acknowledged_by(peer) {
             true => self.replica.lifecycle.recovery.pending_with(peer),
             false => BTreeSet::new(),
@@ -283,113 +303,122 @@ impl Repair {
         if recovery.is_complete() || self.replica.lifecycle.actor().is_none() {
             return;
         }
-        if self.held.load(Ordering::Relaxed) {
-            recovery.synchronized(peer, self.to_recover_from(peer), self.cluster.view().epoch());
+        if self.paused.load(Ordering::Relaxed) {
+            recovery.synchronized(
+                peer,
+                self.pending_recovery_with(peer),
+                self.cluster.view().epoch(),
+            );
         }
         recovery.skip_unreachable();
         self.changed.notify_waiters();
     }
 
-    /// Waits until it is our turn to compare with a peer.
-    async fn time_to_begin(&self, peer: NodeId) {
+    /// Waits until an exchange with the peer should start.
+    async fn wait_until_scheduled(&self, peer: NodeId) {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
-            changed.as_mut().enable(); // before looking, or a change in between would be missed
+            changed.as_mut().enable(); // Register before checking so that no change is missed.
             if self.cluster.view().member(peer).is_none() {
                 return;
             }
-            match self.begin(peer) {
-                Begin::Now => return,
-                Begin::At(at) => {
+            match self.next_exchange(peer) {
+                NextExchange::Now => return,
+                NextExchange::At(at) => {
                     tokio::select! { biased;
                         () = changed => {}
                         () = tokio::time::sleep_until(at) => {}
                     }
                 }
-                Begin::Whenever => changed.await,
+                NextExchange::OnChange => changed.await,
             }
         }
     }
 
-    fn begin(&self, peer: NodeId) -> Begin {
-        if self.held.load(Ordering::Relaxed) || !self.cluster.failure_detector.is_up(peer) {
-            return Begin::Whenever; // it will be heard again when it is up
+    fn next_exchange(&self, peer: NodeId) -> NextExchange {
+        if self.paused.load(Ordering::Relaxed) || !self.cluster.failure_detector.is_up(peer) {
+            return NextExchange::OnChange; // Its next ping triggers another check.
         }
-        let (we_doubt, owed) = match self.replica.doubt.covers_any_partition() {
-            true => (true, !self.replica.doubt.to_compare_with(peer).is_empty()),
-            false => (false, false),
-        };
-        let owed = owed || !self.to_recover_from(peer).is_empty();
+        let (is_locally_unverified, is_required) =
+            match self.replica.unverified.covers_any_partition() {
+                true => (true, !self.replica.unverified.to_compare_with(peer).is_empty()),
+                false => (false, false),
+            };
+        let is_required = is_required || !self.pending_recovery_with(peer).is_empty();
         let now = self.clock.now();
         let state = self.state.lock();
-        let Some(known) = state.peers.get(&peer) else { return Begin::Whenever };
-        if known.asked {
-            return Begin::Now;
+        let Some(peer_state) = state.peers.get(&peer) else { return NextExchange::OnChange };
+        if peer_state.is_requested {
+            return NextExchange::Now;
         }
-        let due = if owed {
+        let scheduled_at = if is_required {
             now
-        } else if let Some(since) = known.differs_since {
-            let ours = match (we_doubt, known.in_doubt) {
+        } else if let Some(since) = peer_state.differs_since {
+            let is_initiator = match (is_locally_unverified, peer_state.unverified) {
                 (true, false) => true,
                 (false, true) => false,
                 (true, true) | (false, false) => self.cluster.id < peer,
             };
             let hints = self.replica.hints.count(peer) > 0;
-            let agreed = known.all_agreed.unwrap_or(self.started);
-            let oldest = self.oldest(known, peer).unwrap_or(agreed);
-            match (ours, hints) {
+            let in_sync_at = peer_state.all_in_sync_at.unwrap_or(self.started);
+            let oldest = self.oldest(peer_state, peer).unwrap_or(in_sync_at);
+            match (is_initiator, hints) {
                 (true, false) => now,
-                (true, true) => since + HINTS_FIRST,
-                (false, _) => oldest + CONFIRM_AFTER,
+                (true, true) => since + HINT_DELIVERY_GRACE,
+                (false, _) => oldest + PASSIVE_SIDE_DELAY,
             }
         } else {
-            return Begin::Whenever;
+            return NextExchange::OnChange;
         };
-        match known.not_before.map_or(due, |not_before| due.max(not_before)) {
-            at if at <= now => Begin::Now,
-            at => Begin::At(at),
+        match peer_state.not_before.map_or(scheduled_at, |not_before| scheduled_at.max(not_before))
+        {
+            at if at <= now => NextExchange::Now,
+            at => NextExchange::At(at),
         }
     }
 
-    /// Since when a peer and we have not known everything shared to be equal; none = never.
-    fn oldest(&self, known: &Peer, peer: NodeId) -> Option<Instant> {
+    /// Returns the earliest last-in-sync time of all trees shared with the peer, or `None` if one
+    /// was never in sync.
+    fn oldest(&self, peer_state: &PeerRepairState, peer: NodeId) -> Option<Instant> {
         let shared = self.replica.trees.shared(peer);
-        shared.iter().map(|tree| known.agreed(*tree)).min().flatten()
+        shared.iter().map(|tree| peer_state.in_sync_at(*tree)).min().flatten()
     }
 
-    /// A comparison has begun.
-    fn began(&self, peer: NodeId) {
-        if let Some(known) = self.state.lock().peers.get_mut(&peer) {
-            known.asked = false;
+    /// Records that an exchange has started.
+    fn on_exchange_start(&self, peer: NodeId) {
+        if let Some(peer_state) = self.state.lock().peers.get_mut(&peer) {
+            peer_state.is_requested = false;
         }
     }
 
-    /// A comparison is over.
-    fn ended(&self, peer: NodeId, how: Round, now: Instant) {
-        let is_recovering = !self.to_recover_from(peer).is_empty();
+    /// Records that an exchange has ended and sets the pause before the next one.
+    fn on_exchange_end(&self, peer: NodeId, outcome: ExchangeOutcome, now: Instant) {
+        let is_recovering = !self.pending_recovery_with(peer).is_empty();
         let shortest = if is_recovering { RECOVERY_PAUSE_MIN } else { PAUSE_MIN };
         let mut state = self.state.lock();
-        let Some(known) = state.peers.get_mut(&peer) else { return };
-        known.pause = match how {
-            Round::More => Duration::ZERO,
-            Round::Done | Round::Broken => (known.pause * 2).clamp(shortest, PAUSE_MAX),
+        let Some(peer_state) = state.peers.get_mut(&peer) else { return };
+        peer_state.pause = match outcome {
+            ExchangeOutcome::More => Duration::ZERO,
+            ExchangeOutcome::Done | ExchangeOutcome::Failed => {
+                (peer_state.pause * 2).clamp(shortest, PAUSE_MAX)
+            }
         };
-        known.not_before = Some(now + known.pause);
+        peer_state.not_before = Some(now + peer_state.pause);
     }
 
-    /// Puts comparisons first in line: of one partition or of all.
+    /// Requests immediate exchanges for one partition or for all.
     pub(crate) fn run(&self, partition: Option<Partition>) -> RepairStarted {
         let mut partitions = BTreeSet::new();
         let mut state = self.state.lock();
-        for (peer, known) in &mut state.peers {
+        for (peer, peer_state) in &mut state.peers {
             let shared = self.replica.trees.shared(*peer);
             let wanted: Vec<Partition> = shared
                 .iter()
                 .map(|tree| tree.partition)
                 .filter(|shared| partition.is_none_or(|only| only == *shared))
                 .collect();
-            known.asked |= !wanted.is_empty();
+            peer_state.is_requested |= !wanted.is_empty();
             partitions.extend(wanted);
         }
         drop(state);
@@ -397,62 +426,64 @@ impl Repair {
         RepairStarted { partitions: u32::try_from(partitions.len()).unwrap_or(u32::MAX) }
     }
 
-    /// How repair stands, partition by partition.
+    /// Returns the repair status of each owned partition.
     pub(crate) fn report(&self) -> RepairReport {
         let now = self.clock.now();
         let view = self.cluster.view();
         let state = self.state.lock();
-        let of = |partition: Partition| {
-            let book = state.books.get(&partition).copied().unwrap_or_default();
+        let summarize = |partition: Partition| {
+            let stats = state.stats.get(&partition).copied().unwrap_or_default();
             PartitionRepair {
                 partition: partition.0,
-                agreed_ms_ago: self.agreed_ms_ago(&state, partition, now),
-                in_doubt: self
+                in_sync_ms_ago: self.in_sync_ms_ago(&state, partition, now),
+                unverified: self
                     .replica
-                    .doubt
+                    .unverified
                     .covers_any_of(partition, self.replica.buckets.any_strong())
                     || self.replica.quarantine.has_range_in(partition),
-                keys_repaired: book.keys_repaired,
-                bytes: book.bytes,
-                backlog: book.backlog,
+                keys_repaired: stats.keys_repaired,
+                bytes: stats.bytes,
+                backlog: stats.backlog,
             }
         };
-        let is_mine = |partition: &Partition| view.owners(*partition).contains(self.cluster.id);
-        let mine = view.partitions().all().filter(is_mine);
-        RepairReport::of(&mine.map(of).collect::<Vec<_>>())
+        let is_owned = |partition: &Partition| view.owners(*partition).contains(self.cluster.id);
+        let owned = view.partitions().all().filter(is_owned);
+        RepairReport::new(&owned.map(summarize).collect::<Vec<_>>())
     }
 
-    /// Milliseconds since a partition was equal with the owner for which that was longest ago. One with which nothing of it
-    /// is shared is always equal.
-    fn agreed_ms_ago(&self, state: &State, partition: Partition, now: Instant) -> u64 {
-        let of = |(peer, known): (&NodeId, &Peer)| {
+    /// Returns the milliseconds since the partition was in sync with its least recently confirmed
+    /// owner. Peers that do not share it are ignored.
+    fn in_sync_ms_ago(&self, state: &RepairState, partition: Partition, now: Instant) -> u64 {
+        let summarize = |(peer, peer_state): (&NodeId, &PeerRepairState)| {
             let shared = self.replica.trees.shared_of(*peer, partition);
-            shared.iter().map(|tree| ms_ago(known.agreed(*tree), now)).max().unwrap_or(0)
+            shared.iter().map(|tree| ms_ago(peer_state.in_sync_at(*tree), now)).max().unwrap_or(0)
         };
-        state.peers.iter().map(of).max().unwrap_or(0)
+        state.peers.iter().map(summarize).max().unwrap_or(0)
     }
 
-    /// Keys mended since the start.
+    /// Returns the number of keys repaired since startup.
     pub(crate) fn exchanged(&self) -> u64 {
-        self.state.lock().books.values().map(|book| book.keys_repaired).sum()
+        self.state.lock().stats.values().map(|stats| stats.keys_repaired).sum()
     }
 
-    /// Milliseconds since the partition that was compared least lately was equal with all its owners; `u64::MAX` = there is
-    /// one that was not since the start.
+    /// Returns the milliseconds since the least recently compared partition was in sync with all
+    /// its owners, or `u64::MAX` if one has not been since startup.
     pub(crate) fn compared_ms_ago(&self) -> u64 {
         let (now, state) = (self.clock.now(), self.state.lock());
-        let of = |(peer, known): (&NodeId, &Peer)| ms_ago(self.oldest(known, *peer), now);
-        state.peers.iter().map(of).max().unwrap_or(0)
+        let summarize = |(peer, peer_state): (&NodeId, &PeerRepairState)| {
+            ms_ago(self.oldest(peer_state, *peer), now)
+        };
+        state.peers.iter().map(summarize).max().unwrap_or(0)
     }
 
-    /// Begins no more comparisons, until told otherwise. For tests that look at hints or reads alone.
-    pub(crate) fn hold(&self, held: bool) {
-        self.held.store(held, Ordering::Relaxed);
+    /// Pauses or resumes exchanges, for tests that exercise only hints or read repair.
+    pub(crate) fn set_paused(&self, paused: bool) {
+        self.paused.store(paused, Ordering::Relaxed);
         self.changed.notify_waiters();
     }
 
-    fn book(&self, partition: Partition, enter: impl FnOnce(&mut Book)) {
-        enter(self.state.lock().books.entry(partition).or_default());
+    fn update_stats(&self, partition: Partition, update: impl FnOnce(&mut PartitionRepairStats)) {
+        update(self.state.lock().stats.entry(partition).or_default());
     }
 }
 

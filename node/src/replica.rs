@@ -1,29 +1,32 @@
-//! The replica: gives its state of a key, and joins a state into its own. A fallback's copy is its hints.
+//! The local replica: returns its state of a key and joins incoming states into it. On a fallback,
+//! the local copy is a hint.
 //!
-//! A join is harmless in any order and any number of times, so nothing here asks where a state comes from. A damaged
-//! record is neither missing nor deleted. Whoever meets one sets it aside, and from then on the key is in doubt: states
-//! are joined into a fresh record, what is acknowledged is kept, and no answer counts until the key was compared with
-//! every other owner ([`crate::repair::quarantine`]). A node whose disk is nearly full joins nothing; it still confirms
-//! what it has.
+//! Joins are commutative and idempotent, so the origin of a state does not matter. A corrupt record
+//! is neither missing nor deleted. It is quarantined when first read, and the key becomes
+//! unverified: incoming states are joined into a new record and acknowledged writes are stored, but
+//! this node's responses for the key do not count until it has been compared with every other owner
+//! ([`crate::repair::quarantine`]). A node whose disk is nearly full joins nothing new, but still
+//! acknowledges states that it already has.
 //!
-//! What was planned before the partition last changed is refused ([`crate::replica::fence`]), and so is what only an owner may do: a
-//! node never begins a row of a partition that is not its own.
+//! Requests planned before the partition last changed are rejected ([`crate::replica::fence`]). So
+//! are owner-only operations on other nodes: a node never creates a row in a partition that it does
+//! not own.
 
 pub(crate) mod batch;
 pub(crate) mod buckets;
-pub(crate) mod doubt;
 pub(crate) mod fence;
-pub(crate) mod floors;
 pub(crate) mod hints;
-pub(crate) mod leases;
 pub(crate) mod lifecycle;
+pub(crate) mod orphans;
 pub(crate) mod permissions;
-pub(crate) mod place;
 pub(crate) mod quarantine;
 pub(crate) mod recovery;
-pub(crate) mod strays;
+pub(crate) mod reservations;
+pub(crate) mod route;
 pub(crate) mod strong;
 pub(crate) mod trees;
+pub(crate) mod unverified;
+pub(crate) mod watermarks;
 
 use std::{
     sync::{
@@ -33,13 +36,15 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::{Actor, CausalPart, Digest, Dot, Floor, Kind, Replica, State};
+use atoll_antientropy::{
+    Actor, CausalPart, CrdtState, Digest, Dot, GcWatermark, Kind, WatermarkedState,
+};
 use atoll_paxos::Ballot;
 use atoll_ring::{Epoch, NodeId, Partition, Token};
-use atoll_transport::Answer;
+use atoll_transport::HandlerReply;
 use atoll_wire::{
-    Ack, BucketId, Deed, Doubt, Envelope, ErrorCode, Failure, Fetch, Fetched, Replicate,
-    Replicated, Reply, Role,
+    AckLevel, BucketId, Envelope, ErrorCode, Failure, FetchReply, FetchRequest, RecoveryStatus,
+    ReplicateReply, ReplicateRequest, Reply, Role, TraceEvent,
 };
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -50,70 +55,70 @@ use crate::{
     cluster::Cluster,
     config::HintLimits,
     mutation::{self, Mutation},
-    request::{Due, failed, trace::Traces},
+    request::{RequestContext, failed, trace::Traces},
     storage::{
-        Space, StoreError, Write,
-        causal_cache::Outline,
-        commit::{Disk, Ticket},
+        Keyspace, RowWrite, StoreError,
+        causal_cache::CausalSummary,
+        commit::{CommitQueue, CommitTicket},
         disk_space::DiskSpace,
-        record::{Note, Record, Sealed},
+        record::{EncodedRecord, LocalNote, StoredRecord},
         rows,
-        summary::Summary,
+        summary::RecordSummary,
     },
 };
 
-use buckets::Buckets;
-use floors::{Floors, KeyFloor};
+use buckets::BucketCatalog;
 use hints::Hints;
 use lifecycle::Lifecycle;
+use orphans::OrphanedRows;
 use quarantine::Quarantine;
-use strays::Strays;
-use strong::{Kept, owner, steps::Steps, watches::Watches};
-use trees::Trees;
+use strong::{StrongState, owner, steps::PaxosCounters, watches::Watches};
+use trees::MerkleTrees;
+use watermarks::{KeyWatermark, WatermarkStore};
 
 /// The data that this node stores, and the indexes that must change together with it.
 pub(crate) struct LocalReplica {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) disk: Arc<Disk>,
+    pub(crate) disk: Arc<CommitQueue>,
     pub(crate) traces: Arc<Traces>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) disk_space: Arc<DiskSpace>,
-    pub(crate) buckets: Arc<Buckets>,
-    pub(crate) trees: Trees,
-    pub(crate) doubt: doubt::Doubt,
+    pub(crate) buckets: Arc<BucketCatalog>,
+    pub(crate) trees: MerkleTrees,
+    pub(crate) unverified: unverified::UnverifiedSet,
     pub(crate) quarantine: Quarantine,
     pub(crate) hints: Hints,
-    pub(crate) floors: Floors,
-    pub(crate) steps: Steps,
+    pub(crate) watermarks: WatermarkStore,
+    pub(crate) paxos: PaxosCounters,
     pub(crate) watches: Watches,
-    strays: Mutex<Strays>,
+    orphans: Mutex<OrphanedRows>,
     corrupt: AtomicU64,
     collected: AtomicU64,
 }
 
 impl LocalReplica {
-    /// Loads the buckets, hints and floors from the disk, and builds the Merkle trees.
+    /// Loads the buckets, hints and GC watermarks from disk, and builds the Merkle trees.
     pub(crate) fn open(
         cluster: Arc<Cluster>,
         lifecycle: Arc<Lifecycle>,
-        disk: Arc<Disk>,
+        disk: Arc<CommitQueue>,
         traces: Arc<Traces>,
         hint_limits: HintLimits,
         recovery_delay: Duration,
     ) -> Result<Self, StoreError> {
         let (id, view, clock) = (cluster.id, cluster.view(), cluster.clock.clone());
-        let buckets = Arc::new(Buckets::open(disk.clone(), view.bucket_n())?);
+        let buckets = Arc::new(BucketCatalog::open(disk.clone(), view.bucket_n())?);
         Ok(LocalReplica {
-            trees: Trees::open(disk.clone(), buckets.clone(), &cluster.secret, &view, id)?,
-            disk_space: Arc::new(DiskSpace::of(disk.clone())),
-            doubt: doubt::Doubt::open(disk.clone(), clock.now(), recovery_delay)?,
+            trees: MerkleTrees::open(disk.clone(), buckets.clone(), &cluster.secret, &view, id)?,
+            disk_space: Arc::new(DiskSpace::new(disk.clone())),
+            unverified: unverified::UnverifiedSet::open(disk.clone(), clock.now(), recovery_delay)?,
             quarantine: Quarantine::open(disk.clone(), buckets.clone())?,
             hints: Hints::open(disk.clone(), hint_limits)?,
-            floors: Floors::open(disk.clone(), &view, id)?,
-            steps: Steps::open(&disk)?,
+            watermarks: WatermarkStore::open(disk.clone(), &view, id)?,
+            paxos: PaxosCounters::open(&disk)?,
             watches: Watches::default(),
-            strays: Mutex::default(),
+            orphans: Mutex::default(),
             corrupt: AtomicU64::new(0),
             collected: AtomicU64::new(0),
             cluster,
@@ -125,70 +130,77 @@ impl LocalReplica {
         })
     }
 
-    /// Whether a change may be made here: the storage works, and there is room.
+    /// Checks that storage is working and the disk has free space.
     ///
     /// # Errors
-    /// The refusal; nothing was done.
-    pub(crate) fn takes_writes(&self) -> Result<(), Failure> {
+    /// Returns the rejection to send. Nothing was changed.
+    pub(crate) fn check_writable(&self) -> Result<(), Failure> {
         self.disk
-            .takes_writes()
+            .check_writable()
             .map_err(|error| Failure::refused(ErrorCode::Stopping, error.to_string()))?;
         self.disk_space.check()
     }
 
-    /// The same for a change, or a state, of which is known whether it only takes something away. That goes on from the reserve:
-    /// else a full disk could never be emptied.
+    /// Like `check_writable`, but lets a change that only removes data use the reserved space.
+    /// Otherwise a full disk could never be emptied.
     ///
     /// # Errors
-    /// As [`takes_writes`](LocalReplica::takes_writes).
-    pub(crate) fn takes_change(&self, only_removes: bool) -> Result<(), Failure> {
-        match self.takes_writes() {
+    /// See [`check_writable`](LocalReplica::check_writable).
+    pub(crate) fn check_change_allowed(&self, only_removes: bool) -> Result<(), Failure> {
+        match self.check_writable() {
             Err(failure) if failure.code == ErrorCode::ReadOnly && only_removes => {
-                self.disk_space.removed();
+                self.disk_space.record_removal();
                 Ok(())
             }
             outcome => outcome,
         }
     }
 
-    /// What the values of a bucket are; none for a bucket that this node has not heard of.
+    /// Returns the kind of a bucket, or `None` if the bucket is unknown.
     pub(crate) fn kind_of(&self, bucket: BucketId) -> Option<Kind> {
-        self.buckets.known(bucket).map(|entry| entry.definition.kind)
+        self.buckets.entry(bucket).map(|entry| entry.definition.kind)
     }
 
-    /// A state of a key of this bucket, as another node has sent it; none if the bytes are anything else.
-    pub(crate) fn decoded(&self, bucket: BucketId, state: &Bytes) -> Option<State> {
-        let decoded = State::decode(state).ok()?;
+    /// Decodes a state sent by another node. Returns `None` if it is malformed or does not match
+    /// the bucket's kind.
+    pub(crate) fn decode_state(&self, bucket: BucketId, state: &Bytes) -> Option<CrdtState> {
+        let decoded = CrdtState::decode(state).ok()?;
         (Some(decoded.kind()) == self.kind_of(bucket)).then_some(decoded)
     }
 
-    /// What an owner holds by its answer to a fetch; none if that is no state of a key of this bucket.
-    pub(crate) fn fetched(&self, bucket: BucketId, fetched: &Fetched) -> Option<Replica> {
-        let state = match fetched.known {
-            true => self.decoded(bucket, &fetched.state)?,
-            false => State::unknown(self.kind_of(bucket)?),
+    /// Decodes an owner's response to a fetch. Returns `None` if its state is not valid for this
+    /// bucket.
+    pub(crate) fn decode_fetched(
+        &self,
+        bucket: BucketId,
+        fetched: &FetchReply,
+    ) -> Option<WatermarkedState> {
+        let state = match fetched.exists {
+            true => self.decode_state(bucket, &fetched.state)?,
+            false => CrdtState::unknown(self.kind_of(bucket)?),
         };
-        Some(Replica { state, floor: fetched.floor.clone() })
+        Some(WatermarkedState { state, watermark: fetched.watermark.clone() })
     }
 
-    /// Whether this node knows the bucket, and as much of the ring as whoever has planned a request about a key.
-    pub(crate) fn knows_enough(&self, envelope: &Envelope, owner: NodeId, key: &[u8]) -> bool {
-        !self.buckets.is_unheard_of(envelope.bucket) && !self.is_behind(envelope, owner, key)
+    /// Returns true if this node knows the bucket and its view is recent enough for the request.
+    pub(crate) fn can_serve_now(&self, envelope: &Envelope, owner: NodeId, key: &[u8]) -> bool {
+        !self.buckets.is_unknown(envelope.bucket) && !self.is_behind(envelope, owner, key)
     }
 
-    /// Whether another node has planned with a view that may know more of this key: one that is newer than ours, when as far
-    /// as we know we do not own the key, or whoever we shall stand in for does not. An owner need not know the newest view to
-    /// give or take a state, but for one of a strong key.
+    /// Returns true if the request was planned under a newer view that this node needs first. That
+    /// is the case for strong keys, and when `owner` does not own the key in the local view. For
+    /// other keys, an owner can serve reads and writes without the newest view.
     pub(crate) fn is_behind(&self, envelope: &Envelope, owner: NodeId, key: &[u8]) -> bool {
         let (view, bucket) = (self.cluster.view(), envelope.bucket);
         envelope.role == Role::Node && envelope.epoch > view.epoch() && {
-            let partition = view.partition(Token::of(&bucket.0, key));
-            strong::is_strong(self, bucket) || !fence::keeps_as(self, owner, partition, bucket)
+            let partition = view.partition(Token::for_key(&bucket.0, key));
+            strong::is_strong(self, bucket)
+                || !fence::node_stores_bucket(self, owner, partition, bucket)
         }
     }
 
-    pub(crate) fn strays(&self) -> MutexGuard<'_, Strays> {
-        self.strays.lock()
+    pub(crate) fn orphans(&self) -> MutexGuard<'_, OrphanedRows> {
+        self.orphans.lock()
     }
 
     pub(crate) fn count_corrupt(&self) {
@@ -200,9 +212,10 @@ impl LocalReplica {
         self.corrupt.load(Ordering::Relaxed)
     }
 
-    /// A tombstone or an obsolete record was removed. Its space is asked back when that is worth it, or the disk is full.
+    /// Records the removal of a tombstone or an obsolete record. Its space is reclaimed when enough
+    /// has accumulated or the disk is full.
     pub(crate) fn count_collected(&self) {
-        self.disk_space.removed();
+        self.disk_space.record_removal();
         self.collected.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -212,249 +225,294 @@ impl LocalReplica {
     }
 }
 
-/// What a node's own copy of a key is.
+/// The local copy of a key.
 #[expect(
     clippy::large_enum_variant,
-    reason = "it lives for a few lines, and a box would be an allocation for every read"
+    reason = "short-lived value; boxing would add an allocation to every read"
 )]
-pub(crate) enum Own {
-    /// Never heard of it.
+pub(crate) enum LocalCopy {
+    /// The key has no record.
     Missing,
-    /// A state, perhaps a tombstone.
-    Known(Record),
-    /// There is something, but not what was written.
+    /// A valid record, which may be a tombstone.
+    Present(StoredRecord),
+    /// A record exists but is corrupt.
     Corrupt,
 }
 
-/// The own copy, if there is one. A damaged record is set aside, and is a missing one from then on; that it may once have
-/// been more is said by [`Quarantine::covers`].
-pub(crate) fn read(replica: &LocalReplica, row: &Bytes) -> Result<Option<Record>, StoreError> {
-    let value = replica.disk.get(Space::Data, row)?;
-    let has_digest = value.is_none() && replica.disk.get(Space::Digests, row)?.is_some();
+/// Reads the local record of a key. A corrupt record is quarantined and from then on reads as
+/// missing; [`Quarantine::covers`] reports that data may have been lost.
+pub(crate) fn read(
+    replica: &LocalReplica,
+    row: &Bytes,
+) -> Result<Option<StoredRecord>, StoreError> {
+    let value = replica.disk.get(Keyspace::Data, row)?;
+    let has_digest = value.is_none() && replica.disk.get(Keyspace::Digests, row)?.is_some();
     if quarantine::verify(replica, row)? {
-        return read(replica, row); // the record and its digest agree now
+        return read(replica, row); // The record and its digest now agree.
     }
-    match Own::of(row, value.clone()) {
-        Own::Missing if !has_digest => Ok(None),
-        Own::Known(record) => Ok(Some(record)),
-        // a record of which something is said and that is not there was lost, and that is damage too
-        Own::Missing | Own::Corrupt => {
-            set_aside(replica, row, value.unwrap_or_default())?;
+    match LocalCopy::decode(row, value.clone()) {
+        LocalCopy::Missing if !has_digest => Ok(None),
+        LocalCopy::Present(record) => Ok(Some(record)),
+        // A digest without a record means that the record was lost, which also counts as
+        // corruption.
+        LocalCopy::Missing | LocalCopy::Corrupt => {
+            quarantine_record(replica, row, value.unwrap_or_default())?;
             Ok(None)
         }
     }
 }
 
-/// A record is damaged: it is kept for whoever wants to look at it, its key is in doubt, and the tree forgets it.
-pub(crate) fn set_aside(
+/// Quarantines a corrupt record: keeps its bytes for inspection, marks the key as unverified and
+/// removes it from the Merkle tree.
+pub(crate) fn quarantine_record(
     replica: &LocalReplica,
     row: &Bytes,
     damaged: Bytes,
 ) -> Result<(), StoreError> {
     replica.count_corrupt();
-    tracing::warn!(row = %row.escape_ascii(), "a record is damaged; it is set aside and fetched anew");
+    tracing::warn!(row = %row.escape_ascii(), "corrupt record quarantined; refetching it from the other owners");
     let before = replica.trees.summary(row)?;
     replica.trees.update(row, before, None);
-    replica.floors.note_damage();
-    let gone = |space| Write { space, row: row.clone(), value: None };
-    replica.quarantine.add(row, damaged, vec![gone(Space::Data), gone(Space::Digests)])?;
-    if strong::is_strong(replica, buckets::of_row(row)) {
-        owner::forget_promise(replica, row);
+    replica.watermarks.record_corruption();
+    let delete = |space| RowWrite { space, row: row.clone(), value: None };
+    replica.quarantine.add(
+        row,
+        damaged,
+        vec![delete(Keyspace::Data), delete(Keyspace::Digests)],
+    )?;
+    if strong::is_strong(replica, buckets::bucket_of_row(row)) {
+        owner::reset_lost_promise(replica, row);
     }
     Ok(())
 }
 
-/// The own copy as a change needs it.
-pub(crate) struct Before {
-    pub(crate) note: Option<Note>,
-    /// Without payloads, where none of them outlives the change.
-    pub(crate) state: State,
-    pub(crate) summary: Summary,
-    /// How many the state has, payloads included.
+/// The local copy of a key before a change.
+pub(crate) struct PriorCopy {
+    pub(crate) note: Option<LocalNote>,
+    /// The state. Payloads are omitted if the change replaces all of them.
+    pub(crate) state: CrdtState,
+    pub(crate) summary: RecordSummary,
+    /// The encoded size of the state, including payloads.
     pub(crate) bytes: usize,
 }
 
-impl From<Record> for Before {
-    fn from(record: Record) -> Before {
+impl From<StoredRecord> for PriorCopy {
+    fn from(record: StoredRecord) -> PriorCopy {
         let (summary, bytes) = (record.summary(), record.bytes.len());
-        Before { note: record.note, state: record.state, summary, bytes }
+        PriorCopy { note: record.note, state: record.state, summary, bytes }
     }
 }
 
-/// The own copy before a change. It is read only if its causal part, as far as that is in memory, is not enough.
-pub(crate) fn before(
+/// Returns the local copy before a change. Reads the record only if `enough` cannot build a state
+/// from the cached causal part.
+pub(crate) fn read_prior(
     replica: &LocalReplica,
     row: &Bytes,
-    enough: impl FnOnce(CausalPart) -> Option<State>,
-) -> Result<Option<Before>, StoreError> {
-    if let Some(Outline { note, part, summary, bytes }) = replica.disk.outline(row)
+    enough: impl FnOnce(CausalPart) -> Option<CrdtState>,
+) -> Result<Option<PriorCopy>, StoreError> {
+    if let Some(CausalSummary { note, part, summary, bytes }) = replica.disk.causal_summary(row)
         && let Some(state) = enough(part)
     {
-        return Ok(Some(Before { note, state, summary, bytes }));
+        return Ok(Some(PriorCopy { note, state, summary, bytes }));
     }
-    Ok(read(replica, row)?.map(Before::from))
+    Ok(read(replica, row)?.map(PriorCopy::from))
 }
 
-/// What this node can say of a key.
-pub(crate) fn known(replica: &LocalReplica, row: &Bytes) -> Result<(Known, Doubt), StoreError> {
-    let known = match read(replica, row)? {
-        Some(record) => Known::State(record),
-        None if replica.quarantine.covers(row) => Known::Corrupt,
-        None if mutation::is_on(Mutation::EmptyIsTruth) => return Ok((Known::Nothing, Doubt::No)),
-        None => Known::Nothing,
-    };
-    Ok((known, doubt(replica, row)))
-}
-
-/// What this node can say to a peer that holds a state with this digest.
-fn compared(
+/// Returns the local state of a key and its recovery status.
+pub(crate) fn key_state(
     replica: &LocalReplica,
     row: &Bytes,
-    theirs: Digest,
-) -> Result<(Known, Doubt), StoreError> {
-    if replica.disk.digest(row) == Some(theirs) {
-        return Ok((Known::Same, doubt(replica, row)));
-    }
-    let (known, doubt) = known(replica, row)?;
-    let Known::State(record) = &known else { return Ok((known, doubt)) };
-    let (summary, note) = (record.summary(), record.note.as_ref());
-    let outline = Outline::of(note, &record.state, summary, record.bytes.len());
-    replica.disk.keep_outline(row, outline); // whoever compares this key again need not read it
-    Ok((if summary.digest == theirs { Known::Same } else { known }, doubt))
+) -> Result<(KeyState, RecoveryStatus), StoreError> {
+    let known = match read(replica, row)? {
+        Some(record) => KeyState::State(record),
+        None if replica.quarantine.covers(row) => KeyState::Corrupt,
+        None if mutation::is_on(Mutation::TrustEmptyReplica) => {
+            return Ok((KeyState::Nothing, RecoveryStatus::Verified));
+        }
+        None => KeyState::Nothing,
+    };
+    Ok((known, key_recovery_status(replica, row)))
 }
 
-/// Whether this node may once have known more of a key.
-pub(crate) fn doubt(replica: &LocalReplica, row: &Bytes) -> Doubt {
+/// Like `key_state`, but returns `Same` if the local state has the given digest.
+fn key_state_if_different(
+    replica: &LocalReplica,
+    row: &Bytes,
+    remote_digest: Digest,
+) -> Result<(KeyState, RecoveryStatus), StoreError> {
+    if replica.disk.digest(row) == Some(remote_digest) {
+        return Ok((KeyState::Same, key_recovery_status(replica, row)));
+    }
+    let (known, recovery_status) = key_state(replica, row)?;
+    let KeyState::State(record) = &known else { return Ok((known, recovery_status)) };
+    let (summary, note) = (record.summary(), record.note.as_ref());
+    let causal_summary = CausalSummary::new(note, &record.state, summary, record.bytes.len());
+    // Later comparisons of this key can then skip the read.
+    replica.disk.cache_causal_summary(row, causal_summary);
+    Ok((if summary.digest == remote_digest { KeyState::Same } else { known }, recovery_status))
+}
+
+/// Returns the recovery status of a key, which shows whether this node may have lost some of its
+/// data.
+pub(crate) fn key_recovery_status(replica: &LocalReplica, row: &Bytes) -> RecoveryStatus {
     match () {
-        () if replica.quarantine.covers(row) => Doubt::Damaged,
-        () if mutation::is_on(Mutation::VoteAsBefore)
-            && strong::is_strong(replica, buckets::of_row(row)) =>
+        () if replica.quarantine.covers(row) => RecoveryStatus::Corrupt,
+        () if mutation::is_on(Mutation::VoteAfterDataLoss)
+            && strong::is_strong(replica, buckets::bucket_of_row(row)) =>
         {
-            Doubt::No
+            RecoveryStatus::Verified
         }
-        () if replica.doubt.covers(row) => Doubt::Forgetful,
-        () if strong::has_no_word(replica, row) => Doubt::Forgetful,
+        () if replica.unverified.covers(row) => RecoveryStatus::Recovering,
+        () if strong::is_barred_from_voting(replica, row) => RecoveryStatus::Recovering,
         () => match rows::partition_of_data(row) {
-            Some(partition) => doubt_since_start(replica, partition, buckets::of_row(row)),
-            None => Doubt::No,
+            Some(partition) => {
+                recovery_status_since_start(replica, partition, buckets::bucket_of_row(row))
+            }
+            None => RecoveryStatus::Verified,
         },
     }
 }
 
-/// Returns how far the keys of a bucket in this partition have been verified since the start.
-pub(crate) fn doubt_since_start(
+/// Returns the extent to which a bucket's keys in this partition have been verified since startup.
+pub(crate) fn recovery_status_since_start(
     replica: &LocalReplica,
     partition: Partition,
     bucket: BucketId,
-) -> Doubt {
+) -> RecoveryStatus {
     let recovery = &replica.lifecycle.recovery;
     let is_outdated =
         replica.lifecycle.may_be_outdated() && !mutation::is_on(Mutation::SkipRecovery);
     if recovery.is_complete() && !is_outdated {
-        return Doubt::No;
+        return RecoveryStatus::Verified;
     }
     let (view, is_strong) = (replica.cluster.view(), strong::is_strong(replica, bucket));
     let owners = view.owners(partition).first(replica.buckets.copies(bucket));
-    match recovery.doubt(partition, owners) {
-        _ if is_strong && !replica.lifecycle.has_lost() && recovery.is_witnessed(owners) => {
-            Doubt::No
+    match recovery.status(partition, owners) {
+        _ if is_strong && !replica.lifecycle.has_lost_data() && recovery.is_witnessed(owners) => {
+            RecoveryStatus::Verified
         }
-        _ if is_outdated => Doubt::Unheard,
-        Doubt::Partial if is_strong => Doubt::No,
-        doubt => doubt,
+        _ if is_outdated => RecoveryStatus::Unconfirmed,
+        RecoveryStatus::Partial if is_strong => RecoveryStatus::Verified,
+        recovery_status => recovery_status,
     }
 }
 
-impl Own {
-    /// What is known. Nothing in a damaged hint can be brought to anybody.
-    pub(crate) fn record(self) -> Option<Record> {
+impl LocalCopy {
+    /// Returns the record if it is present and intact.
+    pub(crate) fn record(self) -> Option<StoredRecord> {
         match self {
-            Own::Known(record) => Some(record),
-            Own::Missing | Own::Corrupt => None,
+            LocalCopy::Present(record) => Some(record),
+            LocalCopy::Missing | LocalCopy::Corrupt => None,
         }
     }
 
-    /// What lies in a row. Bytes that are no state are damaged too, whatever their checksum says.
-    pub(crate) fn of(row: &[u8], value: Option<Bytes>) -> Own {
-        match value.map(|value| Record::decode(row, &value)) {
-            None => Own::Missing,
-            Some(Ok(record)) => Own::Known(record),
-            Some(Err(_)) => Own::Corrupt,
+    /// Decodes a stored row. Bytes that are not a valid state count as corrupt even if their
+    /// checksum matches.
+    pub(crate) fn decode(row: &[u8], value: Option<Bytes>) -> LocalCopy {
+        match value.map(|value| StoredRecord::decode(row, &value)) {
+            None => LocalCopy::Missing,
+            Some(Ok(record)) => LocalCopy::Present(record),
+            Some(Err(_)) => LocalCopy::Corrupt,
         }
     }
 }
 
-/// The row of a key on this node, and the partition that it lies in.
+/// Returns the partition and the row key of a key.
 pub(crate) fn row_of(cluster: &Cluster, bucket: BucketId, key: &[u8]) -> (Partition, Bytes) {
-    let token = Token::of(&bucket.0, key);
+    let token = Token::for_key(&bucket.0, key);
     let partition = cluster.view().partition(token);
     (partition, rows::data(partition, token, bucket, key))
 }
 
-/// Answers a fetch.
+/// Handles a fetch request.
 pub(crate) fn fetch(
     replica: &Arc<LocalReplica>,
     envelope: &Envelope,
-    fetch: &Fetch,
-    due: Due,
-) -> Answer {
-    if let Err(failure) = replica.buckets.living(envelope.bucket) {
-        return Answer::Now(failed(failure));
+    fetch: &FetchRequest,
+    ctx: RequestContext,
+) -> HandlerReply {
+    if let Err(failure) = replica.buckets.active(envelope.bucket) {
+        return HandlerReply::Ready(failed(failure));
     }
     let (partition, row) = row_of(&replica.cluster, envelope.bucket, &fetch.key);
     let planned = envelope.epoch;
-    let refused =
-        fence::of_others(&replica.cluster, partition, planned).and_then(|()| match fetch.hints {
+    let refused = fence::check_remote_plan(&replica.cluster, partition, planned).and_then(|()| {
+        match fetch.hints {
             true => Ok(()),
-            false => fence::owners_only(replica, partition, envelope.bucket),
-        });
+            false => fence::require_ownership(replica, partition, envelope.bucket),
+        }
+    });
     let refused = refused.and_then(|()| match strong::is_strong(replica, envelope.bucket) {
-        true => fence::not_ahead(&replica.cluster, planned),
+        true => fence::check_not_ahead(&replica.cluster, planned),
         false => Ok(()),
     });
     if let Err(failure) = refused {
-        return Answer::Now(failed(failure));
+        return HandlerReply::Ready(failed(failure));
     }
     let promised = fetch.ballot.map(|ballot| owner::promise(replica, &row, ballot));
     let outbid = match promised.transpose() {
         Ok(Some(Err(promised))) => Some(promised),
-        Ok(Some(Ok(_)) | None) => None, // whoever asks for a promise waits for the disk
-        Err(failure) => return Answer::Now(failed(failure)),
+        // A request for a promise is always durable, so it waits for the disk below.
+        Ok(Some(Ok(_)) | None) => None,
+        Err(failure) => return HandlerReply::Ready(failed(failure)),
     };
-    let known = match (fetch.hints, fetch.held) {
-        (true, _) => hints_of(replica, envelope.bucket, &fetch.key).map(|known| (known, Doubt::No)),
-        (false, Some(held)) => compared(replica, &row, Digest(held)),
-        (false, None) => known(replica, &row),
+    let known = match (fetch.hints, fetch.known_digest) {
+        (true, _) => joined_hints(replica, envelope.bucket, &fetch.key)
+            .map(|known| (known, RecoveryStatus::Verified)),
+        (false, Some(held)) => key_state_if_different(replica, &row, Digest(held)),
+        (false, None) => key_state(replica, &row),
     };
-    replica.traces.note(due, Deed::OwnCopyRead);
-    let found = |known, doubt, state: Bytes| {
+    replica.traces.record(ctx, TraceEvent::LocalRead);
+    let found = |known, recovery_status, state: Bytes| {
         let length = u32::try_from(state.len()).unwrap_or(u32::MAX);
         let is_longer = fetch.bytes_max > 0 && length > fetch.bytes_max;
         let (longer, state) = if is_longer { (length, Bytes::new()) } else { (0, state) };
-        let floor = if fetch.hints { Floor::NONE } else { KeyFloor::of(replica, &row).held };
+        let watermark = if fetch.hints {
+            GcWatermark::NONE
+        } else {
+            KeyWatermark::for_row(replica, &row).current
+        };
         let (copied, fence) =
             (owner::holds_copy(replica, &row), replica.cluster.restart_fence.token());
         let (same, promised) = (false, outbid);
-        Fetched { known, doubt, trace: None, longer, same, promised, copied, fence, floor, state }
+        FetchReply {
+            exists: known,
+            recovery_status,
+            trace: None,
+            omitted_bytes: longer,
+            digest_matches: same,
+            promised,
+            copied,
+            fence,
+            watermark,
+            state,
+        }
     };
     let reply = match known {
-        Ok((Known::Nothing, doubt)) => Reply::Fetched(found(false, doubt, Bytes::new())),
-        Ok((Known::State(record), doubt)) => Reply::Fetched(found(true, doubt, record.bytes)),
-        Ok((Known::Same, doubt)) => {
-            Reply::Fetched(Fetched { same: true, ..found(true, doubt, Bytes::new()) })
+        Ok((KeyState::Nothing, recovery_status)) => {
+            Reply::Fetched(found(false, recovery_status, Bytes::new()))
         }
-        Ok((Known::Corrupt, _)) => failed(corrupt(&replica.cluster)),
-        Err(error) => failed(stopping(&error)),
+        Ok((KeyState::State(record), recovery_status)) => {
+            Reply::Fetched(found(true, recovery_status, record.bytes))
+        }
+        Ok((KeyState::Same, recovery_status)) => Reply::Fetched(FetchReply {
+            digest_matches: true,
+            ..found(true, recovery_status, Bytes::new())
+        }),
+        Ok((KeyState::Corrupt, _)) => failed(corrupt(&replica.cluster)),
+        Err(error) => failed(storage_failure(&error)),
     };
     if !fetch.durable {
-        return Answer::Now(reply);
+        return HandlerReply::Ready(reply);
     }
-    let settled = replica.disk.settled(); // what was read may lie in the queue only
+    // The state that was read may still be in the commit queue.
+    let synced = replica.disk.synced();
     let replica = replica.clone();
-    Answer::Later(Box::pin(async move {
-        let outcome = settled.done().await.map_err(|error| stopping(&error));
-        replica.traces.note(due, Deed::Fsynced);
-        match outcome.and_then(|()| still_asked(&replica.cluster, partition, planned, due.deadline))
+    HandlerReply::Deferred(Box::pin(async move {
+        let outcome = synced.done().await.map_err(|error| storage_failure(&error));
+        replica.traces.record(ctx, TraceEvent::Fsynced);
+        match outcome
+            .and_then(|()| check_still_valid(&replica.cluster, partition, planned, ctx.deadline))
         {
             Ok(()) => reply,
             Err(failure) => failed(failure),
@@ -462,109 +520,110 @@ pub(crate) fn fetch(
     }))
 }
 
-/// What a replica can say of a key.
-#[expect(clippy::large_enum_variant, reason = "as of `Own`")]
-pub(crate) enum Known {
+/// A replica's response for one key.
+#[expect(clippy::large_enum_variant, reason = "short-lived value, like `LocalCopy`")]
+pub(crate) enum KeyState {
     Nothing,
-    State(Record),
-    /// What the asker holds.
+    State(StoredRecord),
+    /// The state equals the one that the requester has.
     Same,
-    /// The record was damaged and nothing has come since, or the hint is.
+    /// The record was corrupt and has not been replaced, or the hint is corrupt.
     Corrupt,
 }
 
-/// What this node knows of a key as a fallback: its hints for all owners, joined.
-pub(crate) fn hints_of(
+/// Returns this node's state of a key as a fallback: the join of its hints for all owners.
+pub(crate) fn joined_hints(
     replica: &LocalReplica,
     bucket: BucketId,
     key: &[u8],
-) -> Result<Known, StoreError> {
+) -> Result<KeyState, StoreError> {
     let (partition, row) = row_of(&replica.cluster, bucket, key);
     let view = replica.cluster.view();
-    let mut joined: Option<State> = None;
+    let mut joined: Option<CrdtState> = None;
     let owners = view.owners(partition);
     for owner in owners.first(replica.buckets.copies(bucket)).all() {
         match replica.hints.read(owner, &row)? {
-            Own::Missing => {}
-            Own::Known(Record { state: hint, .. }) => match &mut joined {
+            LocalCopy::Missing => {}
+            LocalCopy::Present(StoredRecord { state: hint, .. }) => match &mut joined {
                 Some(joined) => joined.join(hint),
                 None => joined = Some(hint),
             },
-            Own::Corrupt => return Ok(Known::Corrupt),
+            LocalCopy::Corrupt => return Ok(KeyState::Corrupt),
         }
     }
     Ok(match joined {
         Some(joined) if !joined.is_unknown() => {
             let bytes = joined.encode().into();
-            Known::State(Record { note: None, state: joined, bytes })
+            KeyState::State(StoredRecord { note: None, state: joined, bytes })
         }
-        Some(_) | None => Known::Nothing,
+        Some(_) | None => KeyState::Nothing,
     })
 }
 
-/// Whether an answer is of use still. The node may have slept, through the request's time or through a change of the ring.
-fn still_asked(
+/// Checks that a request is still valid after a wait, during which the deadline may have passed or
+/// the ring may have changed.
+fn check_still_valid(
     cluster: &Cluster,
     partition: Partition,
     planned: Epoch,
     deadline: Instant,
 ) -> Result<(), Failure> {
     if cluster.clock.now() > deadline {
-        return Err(late());
+        return Err(disk_timeout());
     }
-    // no matter what was done: it counts only in the plan that it was asked in
-    let unknown = |stale| Failure { effect: atoll_wire::Effect::Unknown, ..stale };
-    fence::of_others(cluster, partition, planned).map_err(unknown)
+    // Whatever was applied counts only for the plan under which it was requested.
+    let unknown = |stale| Failure { effect: atoll_wire::WriteEffect::Unknown, ..stale };
+    fence::check_remote_plan(cluster, partition, planned).map_err(unknown)
 }
 
-/// Answers a replicate, when the state is as safe as was asked.
+/// Handles a replicate request. Replies once the state has reached the requested durability.
 pub(crate) async fn replicate(
     replica: &LocalReplica,
     envelope: &Envelope,
-    replicate: &Replicate,
-    due: Due,
+    replicate: &ReplicateRequest,
+    ctx: RequestContext,
 ) -> Reply {
-    match take_in(replica, envelope, replicate, due) {
+    match accept_write(replica, envelope, replicate, ctx) {
         Ok((taken, ticket)) => {
-            let written = tokio::time::timeout_at(due.deadline, ticket.done()).await;
-            taken.confirmed(replica, written.ok())
+            let written = tokio::time::timeout_at(ctx.deadline, ticket.done()).await;
+            taken.into_reply(replica, written.ok())
         }
         Err(failure) => failed(failure),
     }
 }
 
-/// A state that was joined or kept as a hint, and is on its way to the disk.
-pub(crate) struct TakenIn {
+/// A state that was joined or stored as a hint and is queued for disk.
+pub(crate) struct AcceptedWrite {
     partition: Partition,
     planned: Epoch,
-    ack: Ack,
-    due: Due,
-    /// Of a strong key: this was promised, and what came is older.
+    ack: AckLevel,
+    ctx: RequestContext,
+    /// For a strong key: the promised ballot, if it is higher than the incoming one.
     outbid: Option<Ballot>,
-    /// Of a strong key: whether this owner may vote, which includes the check of its view.
+    /// For a strong key: whether this owner may vote, including the check of its view.
     counts: Option<bool>,
 }
 
-/// Takes in what a replicate brings. The ticket is good when it is as safe as was asked.
-fn take_in(
+/// Applies a replicate request. The ticket completes when the state has the requested durability.
+fn accept_write(
     replica: &LocalReplica,
     envelope: &Envelope,
-    replicate: &Replicate,
-    due: Due,
-) -> Result<(TakenIn, Ticket), Failure> {
+    replicate: &ReplicateRequest,
+    ctx: RequestContext,
+) -> Result<(AcceptedWrite, CommitTicket), Failure> {
     if replica.disk.is_full() {
         return Err(overloaded());
     }
-    let incoming = replica.decoded(envelope.bucket, &replicate.state).ok_or_else(|| {
-        let detail = "these bytes are no state of a key of this bucket";
+    let incoming = replica.decode_state(envelope.bucket, &replicate.state).ok_or_else(|| {
+        let detail = "the replicated state is not valid for this bucket";
         Failure::refused(ErrorCode::Malformed, detail)
     })?;
     let (partition, row) = row_of(&replica.cluster, envelope.bucket, &replicate.key);
     let planned = envelope.epoch;
-    fence::of_others(&replica.cluster, partition, planned)?;
+    fence::check_remote_plan(&replica.cluster, partition, planned)?;
     let is_strong = incoming.kind() == Kind::Strong;
     if is_strong {
-        fence::not_ahead(&replica.cluster, planned)?;
+        fence::check_not_ahead(&replica.cluster, planned)?;
     }
     if let Some((by, incarnation, counter)) = replicate.event {
         refuse_fenced(replica, &row, &Dot { actor: Actor::new(by, incarnation), counter })?;
@@ -572,69 +631,75 @@ fn take_in(
     let (mut outbid, mut counts) = (None, None);
     let ticket = match replicate.hint_for.map(NodeId) {
         Some(_) if is_strong => {
-            let detail = "nobody stands in for the owner of a strong key";
+            let detail = "strong keys cannot be stored on a fallback";
             return Err(Failure::refused(ErrorCode::Malformed, detail));
         }
         None if is_strong => {
-            let taken = owner::accept(replica, &row, Kept(incoming), replicate.ack)?;
-            counts = Some(owner::may_vote(replica, &row)); // only now has its record been looked at
+            let taken = owner::accept(replica, &row, StrongState(incoming), replicate.ack)?;
+            // Check only now, because reading the record may reveal corruption.
+            counts = Some(owner::may_vote(replica, &row));
             match taken {
-                owner::Taken::In(ticket) => ticket,
-                owner::Taken::Outbid(promised) => {
+                owner::AcceptOutcome::Accepted(ticket) => ticket,
+                owner::AcceptOutcome::Outbid(promised) => {
                     outbid = Some(promised);
-                    replica.disk.all_queued(replicate.ack) // no crash may take back what was promised
+                    replica.disk.all_queued(replicate.ack) // The promise must survive a crash.
                 }
             }
         }
         None => {
-            let incoming = Replica { state: incoming, floor: replicate.floor.clone() };
+            let incoming =
+                WatermarkedState { state: incoming, watermark: replicate.watermark.clone() };
             join(replica, &row, incoming, replicate.ack)?
         }
         Some(owner) => {
-            fence::owned_by(replica, owner, partition, envelope.bucket, planned)?;
-            fence::stays(&replica.cluster)?;
-            stand_in(replica, &row, &incoming, owner)?
+            fence::require_hint_target(replica, owner, partition, envelope.bucket, planned)?;
+            fence::require_not_leaving(&replica.cluster)?;
+            store_hint(replica, &row, &incoming, owner)?
         }
     };
-    replica.traces.note(due, Deed::Joined);
-    Ok((TakenIn { partition, planned, ack: replicate.ack, due, outbid, counts }, ticket))
+    replica.traces.record(ctx, TraceEvent::Joined);
+    Ok((AcceptedWrite { partition, planned, ack: replicate.ack, ctx, outbid, counts }, ticket))
 }
 
-/// Refuses a change that a round of tombstone collection has passed over. An acknowledgement would be for a value that the floor
-/// makes obsolete.
+/// Rejects a change that a garbage collection round has fenced. Otherwise this node would
+/// acknowledge a value that the watermark makes obsolete.
 fn refuse_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> Result<(), Failure> {
-    if !floors::is_fenced(replica, row, event) {
+    if !watermarks::is_fenced(replica, row, event) {
         return Ok(());
     }
-    match read(replica, row).map_err(|error| stopping(&error))? {
+    match read(replica, row).map_err(|error| storage_failure(&error))? {
         Some(own) if own.state.context().contains(event) => Ok(()),
         Some(_) | None => {
-            let detail = format!("the change {event} has arrived after a round of collection");
+            let detail = format!(
+                "the change {event} arrived too late: a garbage collection round has \
+                     already passed it"
+            );
             Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
         }
     }
 }
 
-impl TakenIn {
-    /// The answer when the disk has it, or has failed; with none time was over before.
-    fn confirmed(self, replica: &LocalReplica, written: Option<Result<(), StoreError>>) -> Reply {
-        let TakenIn { partition, planned, ack, due, outbid, counts } = self;
+impl AcceptedWrite {
+    /// Builds the reply from the result of the disk write. `None` means that the deadline passed
+    /// first.
+    fn into_reply(self, replica: &LocalReplica, written: Option<Result<(), StoreError>>) -> Reply {
+        let AcceptedWrite { partition, planned, ack, ctx, outbid, counts } = self;
         let outcome = match written {
             Some(Ok(())) => {
-                replica.traces.note(due, reached(ack));
-                still_asked(&replica.cluster, partition, planned, due.deadline)
+                replica.traces.record(ctx, ack_trace_event(ack));
+                check_still_valid(&replica.cluster, partition, planned, ctx.deadline)
             }
-            Some(Err(error)) => Err(stopping(&error)),
-            None => Err(late()),
+            Some(Err(error)) => Err(storage_failure(&error)),
+            None => Err(disk_timeout()),
         };
         match outcome {
             Ok(()) => {
-                let durable = ack == Ack::Durable && outbid.is_none();
+                let durable = ack == AckLevel::Durable && outbid.is_none();
                 let may_be_outdated = match counts {
-                    Some(counts) if !replica.lifecycle.has_lost() => !counts,
+                    Some(counts) if !replica.lifecycle.has_lost_data() => !counts,
                     _ => counts == Some(false) || replica.lifecycle.may_be_outdated(),
                 };
-                Reply::Replicated(Replicated {
+                Reply::Replicated(ReplicateReply {
                     durable,
                     trace: None,
                     may_be_outdated,
@@ -647,87 +712,99 @@ impl TakenIn {
     }
 }
 
-/// What has happened when an acknowledgement was earned.
-pub(crate) fn reached(asked: Ack) -> Deed {
-    match asked {
-        Ack::Written => Deed::Written,
-        Ack::Durable => Deed::Fsynced,
+/// Returns the trace event for reaching an acknowledgement level.
+pub(crate) fn ack_trace_event(ack: AckLevel) -> TraceEvent {
+    match ack {
+        AckLevel::Written => TraceEvent::Written,
+        AckLevel::Durable => TraceEvent::Fsynced,
     }
 }
 
-/// A fallback's part: keeps the state as a hint for an owner. It counts in an acknowledgement, so past the bound it is
-/// refused rather than dropped.
-fn stand_in(
+/// Stores a state as a hint for an owner. The hint counts as an acknowledgement, so beyond the size
+/// limit the write is rejected rather than dropped.
+fn store_hint(
     replica: &LocalReplica,
     row: &Bytes,
-    incoming: &State,
+    incoming: &CrdtState,
     owner: NodeId,
-) -> Result<Ticket, Failure> {
-    replica.buckets.living(buckets::of_row(row))?;
-    replica.takes_change(incoming.is_tombstone())?; // a hint takes room like any write
-    let kept = replica.hints.keep(owner, row, incoming);
-    kept.map_err(|error| stopping(&error))?.ok_or_else(|| hints_full(&replica.cluster, owner))
+) -> Result<CommitTicket, Failure> {
+    replica.buckets.active(buckets::bucket_of_row(row))?;
+    replica.check_change_allowed(incoming.is_tombstone())?; // A hint needs disk space like any other write.
+    let commit = replica.hints.merge(owner, row, incoming);
+    commit
+        .map_err(|error| storage_failure(&error))?
+        .ok_or_else(|| hints_full(&replica.cluster, owner))
 }
 
-/// Joins a state into the own copy, on a node that owns the partition. The ticket is good when the result, or the equal copy
-/// that was there, is as safe as asked.
+/// Joins a state into the local record on an owner. The ticket completes when the result, or an
+/// existing record that already covers it, has the requested durability.
 pub(crate) fn join(
     replica: &LocalReplica,
     row: &Bytes,
-    incoming: Replica,
-    ack: Ack,
-) -> Result<Ticket, Failure> {
-    join_under(replica, row, incoming, ack, KeyFloor::of)
+    incoming: WatermarkedState,
+    ack: AckLevel,
+) -> Result<CommitTicket, Failure> {
+    join_with_watermark(replica, row, incoming, ack, KeyWatermark::for_row)
 }
 
-/// The same for a damaged record, with what its other owners hold. No floor of ours stands against that.
+/// Joins the other owners' state into a quarantined record, ignoring the local GC watermark.
 pub(crate) fn restore(
     replica: &LocalReplica,
     row: &Bytes,
-    incoming: Replica,
-) -> Result<Ticket, Failure> {
-    join_under(replica, row, incoming, Ack::Durable, |_, _| KeyFloor::default())
+    incoming: WatermarkedState,
+) -> Result<CommitTicket, Failure> {
+    join_with_watermark(replica, row, incoming, AckLevel::Durable, |_, _| KeyWatermark::default())
 }
 
-fn join_under(
+fn join_with_watermark(
     replica: &LocalReplica,
     row: &Bytes,
-    incoming: Replica,
-    ack: Ack,
-    floor_of: fn(&LocalReplica, &Bytes) -> KeyFloor,
-) -> Result<Ticket, Failure> {
+    incoming: WatermarkedState,
+    ack: AckLevel,
+    watermark_of: fn(&LocalReplica, &Bytes) -> KeyWatermark,
+) -> Result<CommitTicket, Failure> {
     if incoming.state.kind() == Kind::Strong {
-        return match owner::accept(replica, row, Kept(incoming.state), ack)? {
-            owner::Taken::In(ticket) => Ok(ticket),
-            owner::Taken::Outbid(_) => {
-                Err(Failure::refused(ErrorCode::StaleView, "more was promised"))
-            }
+        return match owner::accept(replica, row, StrongState(incoming.state), ack)? {
+            owner::AcceptOutcome::Accepted(ticket) => Ok(ticket),
+            owner::AcceptOutcome::Outbid(_) => Err(Failure::refused(
+                ErrorCode::StaleView,
+                "a higher ballot was already promised for this key",
+            )),
         };
     }
-    let partition = rows::partition_of_data(row).expect("whoever names a row names its partition");
-    let bucket = buckets::of_row(row);
-    replica.buckets.living(bucket)?; // what was dropped is never brought back by who has not heard
-    fence::owners_only(replica, partition, bucket)?;
-    let floor = floor_of(replica, row);
-    if !floor.is_irrelevant_to(&incoming) {
-        let own = read(replica, row).map_err(|error| stopping(&error))?;
-        return join_across_floors(replica, row, own, &floor_of(replica, row), incoming, ack);
+    let partition = rows::partition_of_data(row).expect("a data row key contains its partition");
+    let bucket = buckets::bucket_of_row(row);
+    // A peer that has missed the drop must not bring the bucket's data back.
+    replica.buckets.active(bucket)?;
+    fence::require_ownership(replica, partition, bucket)?;
+    let watermark = watermark_of(replica, row);
+    if !watermark.is_irrelevant_to(&incoming) {
+        let own = read(replica, row).map_err(|error| storage_failure(&error))?;
+        return join_across_watermarks(
+            replica,
+            row,
+            own,
+            &watermark_of(replica, row),
+            incoming,
+            ack,
+        );
     }
     let incoming = incoming.state;
     let only_removes = incoming.is_tombstone();
-    let own = before(replica, row, |part| part.for_join(&incoming)).and_then(|own| match own {
-        // whoever hears that it is here may drop its copy: so the record has to be read
-        Some(own) if own.state.covers(&incoming) => Ok(read(replica, row)?.map(Before::from)),
+    let own = read_prior(replica, row, |part| part.for_join(&incoming)).and_then(|own| match own {
+        // The sender may delete its copy after this acknowledgement, so verify the record by
+        // reading it.
+        Some(own) if own.state.covers(&incoming) => Ok(read(replica, row)?.map(PriorCopy::from)),
         own => Ok(own),
     });
-    let (note, before, state) = match own.map_err(|error| stopping(&error))? {
-        None if floor.held.stands_for(&incoming) => return Ok(replica.disk.all_queued(ack)),
+    let (note, before, state) = match own.map_err(|error| storage_failure(&error))? {
+        None if watermark.current.subsumes(&incoming) => return Ok(replica.disk.all_queued(ack)),
         None => (None, None, incoming),
-        Some(Before { note, state: mut own, summary, .. }) => {
+        Some(PriorCopy { note, state: mut own, summary, .. }) => {
             if own.covers(&incoming) {
                 return Ok(replica.disk.all_queued(ack));
             }
-            let newest = |state: &State| state.context().iter().map(|known| known.hi).max();
+            let newest = |state: &CrdtState| state.context().iter().map(|known| known.hi).max();
             match mutation::is_on(Mutation::NewerClockWins) {
                 true if newest(&incoming) > newest(&own) => own = incoming,
                 true => {}
@@ -736,60 +813,65 @@ fn join_under(
             (note, Some(summary), own)
         }
     };
-    replica.takes_change(only_removes)?;
+    replica.check_change_allowed(only_removes)?;
     Ok(store(replica, row, note.as_ref(), before, &state, ack))
 }
 
-/// The rare join in which one side may hold obsolete values. It may leave nothing of the record.
-fn join_across_floors(
+/// Handles the rare join in which one side may have obsolete values. It may remove the record
+/// entirely.
+fn join_across_watermarks(
     replica: &LocalReplica,
     row: &Bytes,
-    own: Option<Record>,
-    floor: &KeyFloor,
-    incoming: Replica,
-    ack: Ack,
-) -> Result<Ticket, Failure> {
+    own: Option<StoredRecord>,
+    watermark: &KeyWatermark,
+    incoming: WatermarkedState,
+    ack: AckLevel,
+) -> Result<CommitTicket, Failure> {
     let (note, before, own) = match own {
         Some(record) => (record.note, Some(record.summary()), record.state),
-        None => (None, None, State::unknown(incoming.state.kind())),
+        None => (None, None, CrdtState::unknown(incoming.state.kind())),
     };
-    let joined = floor.join(own.clone(), incoming)?.state;
-    if floor.held.stands_for(&joined) {
-        remove(replica, row).map_err(|error| stopping(&error))?;
+    let joined = watermark.join(own.clone(), incoming)?.state;
+    if watermark.current.subsumes(&joined) {
+        remove(replica, row).map_err(|error| storage_failure(&error))?;
         if before.is_some() {
             replica.count_collected();
         }
     } else if joined != own {
-        replica.takes_change(joined.is_tombstone())?;
+        replica.check_change_allowed(joined.is_tombstone())?;
         return Ok(store(replica, row, note.as_ref(), before, &joined, ack));
     }
     Ok(replica.disk.all_queued(ack))
 }
 
-/// Takes a record from the disk and out of its tree, if there is one.
+/// Deletes a record, if present, from disk and from its Merkle tree.
 pub(crate) fn remove(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreError> {
     let before = replica.trees.summary(row)?;
     replica.trees.update(row, before, None);
-    let gone = |space| Write { space, row: row.clone(), value: None };
-    drop(replica.disk.write(vec![gone(Space::Data), gone(Space::Digests)], Ack::Written));
+    let delete = |space| RowWrite { space, row: row.clone(), value: None };
+    drop(
+        replica
+            .disk
+            .write(vec![delete(Keyspace::Data), delete(Keyspace::Digests)], AckLevel::Written),
+    );
     Ok(())
 }
 
-/// Queues a record in place of one of which this was said, and what is said of the new one; the tree hears it now, when
-/// reads see it.
+/// Queues a record and its digest, replacing the record summarized by `before`. The Merkle tree is
+/// updated immediately, at the same time as reads start to see the record.
 pub(crate) fn store(
     replica: &LocalReplica,
     row: &Bytes,
-    note: Option<&Note>,
-    before: Option<Summary>,
-    state: &State,
-    ack: Ack,
-) -> Ticket {
-    let Sealed { value, summary: after, bytes } = Record::of(row, note, state);
-    let record = Write { space: Space::Data, row: row.clone(), value: Some(value) };
+    note: Option<&LocalNote>,
+    before: Option<RecordSummary>,
+    state: &CrdtState,
+    ack: AckLevel,
+) -> CommitTicket {
+    let EncodedRecord { value, summary: after, bytes } = StoredRecord::build(row, note, state);
+    let record = RowWrite { space: Keyspace::Data, row: row.clone(), value: Some(value) };
     replica.trees.update(row, before, Some(after));
     let ticket = replica.disk.write(vec![record, after.write(row)], ack);
-    replica.disk.keep_outline(row, Outline::of(note, state, after, bytes));
+    replica.disk.cache_causal_summary(row, CausalSummary::new(note, state, after, bytes));
     ticket
 }
 
@@ -797,15 +879,16 @@ pub(crate) fn corrupt(cluster: &Cluster) -> Failure {
     Failure::refused(
         ErrorCode::Corrupt,
         format!(
-            "{}'s record of this key is damaged; it fetches the key from its other owners",
+            "the record of this key on {} is corrupt; the node is refetching it from the \
+                 other owners",
             cluster.id
         ),
     )
 }
 
-/// Returns the refusal of a node whose digests may not match its records.
+/// Returns the error for a node whose digests may not match its records.
 pub(crate) fn verifying(cluster: &Cluster) -> Failure {
-    let detail = format!("{} is verifying a damaged key range; try again shortly", cluster.id);
+    let detail = format!("{} is verifying a corrupt key range; try again shortly", cluster.id);
     Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::Corrupt, detail) }
 }
 
@@ -815,20 +898,23 @@ pub(crate) fn overloaded() -> Failure {
 }
 
 pub(crate) fn hints_full(cluster: &Cluster, owner: NodeId) -> Failure {
-    let detail = format!("{} may keep no more hints for {owner} until it is back", cluster.id);
+    let detail = format!(
+        "{} has reached its hint limit for {owner} and cannot store more until that node returns",
+        cluster.id
+    );
     Failure::refused(ErrorCode::HintsFull, detail)
 }
 
-pub(crate) fn stopping(error: &StoreError) -> Failure {
+pub(crate) fn storage_failure(error: &StoreError) -> Failure {
     Failure {
-        effect: atoll_wire::Effect::Unknown,
+        effect: atoll_wire::WriteEffect::Unknown,
         ..Failure::refused(ErrorCode::Stopping, error.to_string())
     }
 }
 
-fn late() -> Failure {
+fn disk_timeout() -> Failure {
     Failure {
-        effect: atoll_wire::Effect::Unknown,
-        ..Failure::refused(ErrorCode::DeadlinePassed, "the disk was slower than the request's time")
+        effect: atoll_wire::WriteEffect::Unknown,
+        ..Failure::refused(ErrorCode::DeadlinePassed, "timed out waiting for the disk")
     }
 }

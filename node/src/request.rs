@@ -15,48 +15,48 @@ pub(crate) mod peer_latency;
 pub(crate) mod stats;
 pub(crate) mod trace;
 
-use trace::Traced;
+use trace::TraceHandle;
 
-/// Share of a request's time after which an owner that has not answered is treated as out of reach: a quarter. A fallback
-/// then still has most of the time.
-pub(crate) const SILENCE_SHARE: u32 = 4;
+/// An owner that has not responded within 1/N of a request's time is treated as unreachable. With a
+/// quarter, a fallback still has most of the time.
+pub(crate) const RESPONSE_TIMEOUT_DIVISOR: u32 = 4;
 
-/// The longest a single hop may wait: an idle connection is given up a second later.
-pub(crate) const HOP_LIMIT: Duration = Duration::from_secs(4);
+/// Maximum wait for a single hop. An idle connection times out one second later.
+pub(crate) const HOP_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Until when an answer is of use, and what it belongs to.
+/// Per-request state passed to every handler: deadline, operation ID, bucket and trace handle.
 #[derive(Clone, Copy)]
-pub(crate) struct Due {
+pub(crate) struct RequestContext {
     pub(crate) deadline: Instant,
     pub(crate) operation: u128,
     pub(crate) bucket: BucketId,
-    /// Whether its steps are noted.
-    pub(crate) traced: Traced,
+    /// The handle under which the request's steps are traced, if any.
+    pub(crate) traced: TraceHandle,
 }
 
-impl Due {
+impl RequestContext {
     /// Returns the deadline and identity of a request that arrived at `now`.
-    pub(crate) fn of(envelope: &Envelope, now: Instant) -> Due {
-        Due {
+    pub(crate) fn new(envelope: &Envelope, now: Instant) -> RequestContext {
+        RequestContext {
             deadline: now + time_left(envelope),
             operation: envelope.operation,
             bucket: envelope.bucket,
-            traced: Traced::No,
+            traced: TraceHandle::Off,
         }
     }
 }
 
 /// Returns the time that the sender allows for the request, capped at the maximum timeout.
 pub(crate) fn time_left(envelope: &Envelope) -> Duration {
-    Duration::from_millis(u64::from(envelope.left_ms.min(TIMEOUT_MS_MAX)))
+    Duration::from_millis(u64::from(envelope.remaining_ms.min(TIMEOUT_MS_MAX)))
 }
 
-/// A failure as a reply.
+/// Wraps a failure in a reply.
 pub(crate) fn failed(failure: Failure) -> Reply {
     Reply::Failed(Box::new(failure))
 }
 
-/// Microseconds since the start of a request, as they stand in a receipt.
+/// Returns the microseconds since the start of a request, as reported in receipts.
 pub(crate) fn micros(started: Instant, now: Instant) -> u32 {
     u32::try_from(now.saturating_duration_since(started).as_micros()).unwrap_or(u32::MAX)
 }

@@ -1,9 +1,12 @@
-//! A node as a process: from its settings to its last words.
+//! Runs a node as a process, from loading its configuration to shutdown.
 //!
-//! The order matters. Settings, secrets and certificates are checked before anything is touched; the data directory is
-//! locked and known to be ours before the engine opens it; the socket is bound before anything is written, so that a copy of
-//! a running node ends without a trace; what was lost is in the store before the directory counts as whole; peers can reach
-//! the node before it rises, and clients are served when it has.
+//! The startup order matters:
+//! 1. Settings, secrets and certificates are checked before anything is modified.
+//! 2. The data directory is locked and its ownership verified before the engine opens it.
+//! 3. The socket is bound before anything is written, so a copy of a running node exits without
+//!    changes.
+//! 4. Any data loss is recorded in the store before the directory is marked as intact.
+//! 5. Peers can reach the node before it announces its start, and clients are served afterwards.
 
 use std::{
     io,
@@ -29,20 +32,20 @@ use crate::{
     membership::{
         MembershipLog as _,
         raft::RaftLog,
-        readdress::{self, Asked},
+        readdress::{self, AddressCheck},
     },
-    node::{Node, Parts},
-    replica::lifecycle::Past,
+    node::{Node, NodeParts},
+    replica::lifecycle::DiskHistory,
     storage::{
-        Space, Store, StoreError,
-        commit::Disk,
-        directory::{Directory, DirectoryError},
+        Keyspace, Store, StoreError,
+        commit::CommitQueue,
+        directory::{DataDirectory, DirectoryError},
         engine::EngineStore,
         meta, rows,
     },
     testing::{
-        faults::{Seams, StandingFaults},
-        faulty_store::{Faults, FaultyStore},
+        faults::{ActiveFaults, FaultInjectors},
+        faulty_store::{FaultyStore, StoreFaults},
     },
     threads::{self, Scope},
 };
@@ -50,135 +53,140 @@ use crate::{
 pub(crate) mod recovery;
 mod removals;
 
-/// Why a node did not start, or had to stop.
+/// The reason that a node failed to start or had to stop.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
-    /// Settings, secrets or certificates.
+pub enum NodeRunError {
+    /// The settings, secrets or certificates are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The data directory.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The system gives no runtime.
+    /// The async runtime cannot be created.
     #[error("cannot start the node's threads: {0}")]
     Threads(io::Error),
-    /// The address cannot be listened on.
+    /// The listen address cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: std::net::SocketAddr,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The directory is a copy, and the address is taken: the original runs.
+    /// The data directory is a copy and the address is in use, probably by the original node.
     #[error(
-        "{copy} is a copy of {original}, and something listens on {address} already: {node} itself, if it still runs there. One \
-         of the two may run, never both. To go on with the copy, stop the node in {original} for good; it then takes a new \
-         incarnation. A further node needs a number, a certificate and an empty directory of its own"
+        "{copy} is a copy of {original}, and {address} is already in use, probably by \
+             {node} itself. Only one of the two may run. To use the copy, permanently stop the \
+             node in {original}; the copy then starts a new incarnation. An additional node \
+             needs its own ID, certificate and empty directory"
     )]
     Copied {
-        /// Whose directory it is.
+        /// The node that the directory belongs to.
         node: NodeId,
         /// The copy.
         copy: PathBuf,
-        /// Where it comes from.
+        /// The original directory.
         original: PathBuf,
         /// The address.
         address: std::net::SocketAddr,
     },
-    /// The file that says what shall go wrong.
+    /// The fault injection file is invalid.
     #[error(
-        "{path} is no list of faults: {reason}; correct it, remove it, or start without --allow-faults"
+        "{path} is not a valid fault file: {reason}; correct it, remove it, or start \
+             without --allow-faults"
     )]
     Faults {
         /// The file.
         path: PathBuf,
-        /// What, and where in the file.
+        /// The problem and its location in the file.
         reason: String,
     },
-    /// The storage failed. Nothing is acknowledged any more.
+    /// Storage failed. No further writes are acknowledged.
     #[error(
-        "{0}. Nothing more was acknowledged, and the other nodes carry on. Find the cause (the disk, its space, the \
-         system's log), then start the node again"
+        "{0}. No further writes were acknowledged, and the other nodes are unaffected. \
+             Check the disk, its free space and the system log, then restart the node"
     )]
     Storage(#[from] StoreError),
-    /// The engine does not open what it finds.
+    /// The storage engine cannot open its files.
     #[error(
-        "the storage engine does not open {store}: {source}. Move {store} away, to somewhere it can be looked into, and start \
-         the node again: it then comes back as a new incarnation and gets its data from the other owners"
+        "the storage engine cannot open {store}: {source}. Move {store} elsewhere for \
+             inspection and restart the node; it then starts a new incarnation and fetches its \
+             data from the other owners"
     )]
     Engine {
         /// The engine's directory.
         store: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: StoreError,
     },
-    /// The ring has let this node go.
+    /// The node was removed from the ring.
     #[error(
-        "{node} was removed from the ring in epoch {epoch} and can never come back under this id. The others have what it \
-         owned. To use this host again, join as a new node, with an empty directory: atoll cluster token, then atoll cluster \
-         join"
+        "{node} was removed from the ring in epoch {epoch} and cannot rejoin under this ID. \
+             Its data is on the other nodes. To reuse this host, join as a new node with an \
+             empty directory: atoll cluster invite, then atoll cluster join"
     )]
     Removed {
         /// The node.
         node: NodeId,
-        /// Since when it is gone.
+        /// The epoch of the removal.
         epoch: Epoch,
     },
-    /// Something is lost, and no other node can say what.
+    /// Data is lost and there is no other node to recover it from.
     #[error("{0}")]
-    Alone(String),
+    Isolated(String),
 }
 
-/// Runs a node until `stop` resolves or its storage fails. `ready` is called when it accepts requests.
+/// Runs a node until `stop` resolves or its storage fails. `ready` is called when it accepts
+/// requests.
 ///
-/// With `faults` it may be broken on purpose, by whoever holds them, by the file that [`Directory::faults`] names, and by
-/// operators. It then stops with the same error, after the same steps, as if its disk had failed.
+/// With `faults`, faults can be injected through that handle, through the file at
+/// [`Directory::faults`], and by operators. An injected storage fault stops the node in the same
+/// way as a real disk failure.
 ///
-/// It blocks, and has a runtime of its own: it must not be called inside one.
+/// This function blocks and creates its own runtime, so it must not be called from inside one.
 ///
 /// # Errors
-/// See [`RunError`].
+/// See [`NodeRunError`].
 pub fn run(
     config: NodeConfig,
     first_start: bool,
-    faults: Option<Arc<Faults>>,
+    faults: Option<Arc<StoreFaults>>,
     ready: fn(NodeId, SocketAddr),
     stop: LocalBoxFuture<'static, ()>,
-) -> Result<(), RunError> {
+) -> Result<(), NodeRunError> {
     let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let threads = config.threads.unwrap_or(cores);
-    tracing::info!(threads, cores, "begins");
-    let life = serve(config, first_start, faults, ready, stop).boxed_local();
-    threads::block_on(threads, life).map_err(RunError::Threads)?
+    tracing::info!(threads, cores, "node process started");
+    let serving = serve(config, first_start, faults, ready, stop).boxed_local();
+    threads::block_on(threads, serving).map_err(NodeRunError::Threads)?
 }
 
 async fn serve(
     config: NodeConfig,
     first_start: bool,
-    faults: Option<Arc<Faults>>,
+    faults: Option<Arc<StoreFaults>>,
     ready: fn(NodeId, SocketAddr),
     stop: LocalBoxFuture<'static, ()>,
-) -> Result<(), RunError> {
-    allow_many_files();
+) -> Result<(), NodeRunError> {
+    raise_open_file_limit();
     let secret = config.read_secret()?;
     let identity = Identity::load(&config.ca, &config.certificate, &config.key)
         .map_err(ConfigError::Identity)?;
-    if !identity.names(config.node) {
+    if !identity.is_for_node(config.node) {
         let path = config.certificate.clone();
         return Err(ConfigError::OtherNode { path, node: config.node }.into());
     }
     let first_view = read_view(&config.view)?;
-    let first_view = match Directory::is_in_use(&config.data) {
-        true => first_view, // read again for its cluster alone
+    let first_view = match DataDirectory::is_in_use(&config.data) {
+        true => first_view, // Only its cluster ID is needed.
         false => check_view(first_view, &config, &config.view, &identity).await?.1,
     };
 
     let directory =
-        Directory::open_to_serve(&config.data, first_view.cluster(), config.node, first_start)?;
+        DataDirectory::open_to_serve(&config.data, first_view.cluster(), config.node, first_start)?;
     let engine = EngineStore::open_for(config.node, &directory.store())
-        .map_err(|source| RunError::Engine { store: directory.store(), source })?;
-    let seams = faults.map(|store| Seams {
+        .map_err(|source| NodeRunError::Engine { store: directory.store(), source })?;
+    let seams = faults.map(|store| FaultInjectors {
         store,
         links: Arc::new(LinkFaults::new(config.node)),
         clock: Arc::default(),
@@ -190,13 +198,14 @@ async fn serve(
             (Arc::new(store), seams.clock.clone())
         }
     };
-    let standing = seams.clone().map(|seams| obey_file(directory.faults(), seams)).transpose()?;
-    let (disk, writer) = Disk::on_thread(store.clone(), Some(directory.mark()?))
+    let active_faults =
+        seams.clone().map(|seams| load_fault_file(directory.faults(), seams)).transpose()?;
+    let (disk, writer) = CommitQueue::on_thread(store.clone(), Some(directory.mark()?))
         .map_err(|error| storage_failed(store.clone(), error))?;
     let view = match stored_view(disk.guard())? {
         Some(view) => {
             check_removed(&view, config.node)?;
-            // one that others have is taken over later, step by step
+            // A newer view from the peers is adopted later, in order.
             check_view(view, &config, &config.data, &identity).await?.0
         }
         None => first_view,
@@ -213,7 +222,7 @@ async fn serve(
     let disk = Arc::new(disk);
     let renewal = Renewal::new(quic.clone(), &identity, config.node);
     let log = Arc::new(RaftLog::new(disk.clone()));
-    let node = Node::start(Parts {
+    let node = Node::start(NodeParts {
         id: config.node,
         view: Arc::new(view),
         secret,
@@ -221,202 +230,217 @@ async fn serve(
         log: log.clone(),
         disk: disk.clone(),
         clock,
-        past: match directory.lost() {
-            Some(why) => Past::Lost(why),
-            None if directory.is_new() => Past::None,
-            None => Past::Whole,
+        disk_history: match directory.lost() {
+            Some(reason) => DiskHistory::Lost(reason),
+            None if directory.is_new() => DiskHistory::None,
+            None => DiskHistory::Intact,
         },
         start_id: rand::random(),
         hint_limits: config.hint_limits,
         scrub_period: config.scrub_period,
         recovery_delay: config.timers.recovery_delay,
         unverified_start: config.unverified_start,
-        collection_period: Some(config.timers.collection_period),
+        gc_period: Some(config.timers.gc_period),
         clock_bound: config.clock_bound,
         certificate: renewal.state(),
     })
     .await
     .map_err(|error| storage_failed(store.clone(), error))?;
-    directory.settle()?;
+    directory.commit_identity()?;
     let applied = removals::apply_and_follow(&node, &config).await;
     applied.map_err(|error| storage_failed(store.clone(), error))?;
-    peers.obey(node.access());
+    peers.enforce_revocations(node.access());
     match AuditLog::open(directory.audit(), config.node) {
-        Ok(log) => node.audit_in(log),
-        Err(error) => tracing::warn!(%error, "no audit log is kept"),
+        Ok(log) => node.set_audit_log(log),
+        Err(error) => tracing::warn!(%error, "cannot open the audit log; continuing without it"),
     }
     if let Some(seams) = seams {
-        node.obey(seams.store);
+        node.set_fault_hooks(seams.store);
     }
-    let following = standing.map(|standing| {
-        node.allow_faults(standing.clone());
-        tokio::spawn(Scope::Node.around(async move { standing.follow().await }))
+    let following = active_faults.map(|active_faults| {
+        node.allow_faults(active_faults.clone());
+        tokio::spawn(Scope::Node.wrap(async move { active_faults.poll_file().await }))
     });
     let serving = tokio::spawn({
         let (quic, node) = (quic.clone(), node.clone());
         async move { quic.serve(node).await }
     });
     let renewing = tokio::spawn(renewal.run());
-    let rising = async {
-        if let Err(error) = node.rise().await {
+    let startup = async {
+        if let Err(error) = node.start_serving().await {
             return error;
         }
-        Scope::Node.around(node.synchronized()).await;
+        Scope::Node.wrap(node.synchronized()).await;
         ready(config.node, config.listen);
         std::future::pending().await
     };
 
-    let mut alone = None;
+    let mut startup_error = None;
     let failure = tokio::select! { biased;
         error = disk.failed() => Some(error),
         () = stop => None,
-        error = rising => {
-            alone = Some(error.0);
+        error = startup => {
+            startup_error = Some(error.0);
             None
         }
     };
     tracing::info!("stopping");
     if failure.is_some() {
-        tokio::time::sleep(LAST_ANSWERS).await;
+        tokio::time::sleep(FAILURE_DRAIN_TIME).await;
     }
-    Scope::Node.around(node.prepare_stop()).await;
-    // first, while there is a way to the others; nothing is lost if it is cut short
-    let _ = tokio::time::timeout(GOODBYE, log.close()).await;
-    quic.close(GOODBYE).await;
+    Scope::Node.wrap(node.prepare_stop()).await;
+    // Close the log first, while peers are still reachable. A timeout loses nothing.
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, log.close()).await;
+    quic.close(CLOSE_TIMEOUT).await;
     peers.close();
     serving.abort();
     renewing.abort();
-    let settled = node.stop().await;
+    let stopped = node.stop().await;
     disk.close();
     if let Some(following) = following {
         following.abort();
     }
     if let Err(removed) = check_removed(&node.view(), config.node) {
-        std::mem::forget(store); // the disk was given up, as after an error
+        std::mem::forget(store); // The disk was abandoned, as after an error.
         return Err(removed);
     }
-    if let Some(error) = failure.or(settled.err()) {
+    if let Some(error) = failure.or(stopped.err()) {
         return Err(storage_failed(store, error));
     }
     tokio::task::spawn_blocking(move || writer.join()).await.ok();
-    alone.map_or(Ok(()), |why| Err(RunError::Alone(why)))
+    startup_error.map_or(Ok(()), |reason| Err(NodeRunError::Isolated(reason)))
 }
 
-/// Why the address is not to be had. A copied directory is the one case in which we know who has it.
-fn cannot_listen(config: &NodeConfig, directory: &Directory, source: io::Error) -> RunError {
+/// Returns the error for a failed bind. For a copied directory, it names the probable user of the
+/// address.
+fn cannot_listen(
+    config: &NodeConfig,
+    directory: &DataDirectory,
+    source: io::Error,
+) -> NodeRunError {
     let address = config.listen;
     match directory.copied_from() {
-        Some(original) if source.kind() == io::ErrorKind::AddrInUse => RunError::Copied {
+        Some(original) if source.kind() == io::ErrorKind::AddrInUse => NodeRunError::Copied {
             node: config.node,
             copy: config.data.clone(),
             original: original.into(),
             address,
         },
-        _ => RunError::Listen { address, source },
+        _ => NodeRunError::Listen { address, source },
     }
 }
 
-/// Takes as many open files as the system allows: the storage engine has one for every 64 MiB, and many systems begin with 1024.
-fn allow_many_files() {
+/// Raises the open file limit to the system maximum. The engine has one file per 64 MiB, and the
+/// default limit is often 1024.
+fn raise_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }); // else as before
+    // On failure, keep the current limit.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
-/// How long a node whose storage has failed still answers. Whoever waits for its disk hears that it stops, and what is
-/// asked now is refused, instead of a connection that breaks: answers are ready at once, so this is the time that they
-/// need for their way. A little more than once around the earth.
-const LAST_ANSWERS: Duration = Duration::from_millis(250);
+/// Time for which a node keeps responding after its storage has failed, so that pending and new
+/// requests get an error instead of a broken connection. The replies are ready immediately, so this
+/// only covers their transit: slightly more than a trip around the world.
+const FAILURE_DRAIN_TIME: Duration = Duration::from_millis(250);
 
-/// Obeys the file of faults from now on.
-fn obey_file(path: PathBuf, seams: Seams) -> Result<Arc<StandingFaults>, RunError> {
-    tracing::warn!(file = %path.display(), "may be broken on purpose");
-    StandingFaults::open(path.clone(), Arc::new(SystemClock), seams)
-        .map_err(|reason| RunError::Faults { path, reason })
+/// Loads the fault injection file.
+fn load_fault_file(
+    path: PathBuf,
+    seams: FaultInjectors,
+) -> Result<Arc<ActiveFaults>, NodeRunError> {
+    tracing::warn!(file = %path.display(), "fault injection is enabled");
+    ActiveFaults::open(path.clone(), Arc::new(SystemClock), seams)
+        .map_err(|reason| NodeRunError::Faults { path, reason })
 }
 
-/// The end of a store that failed. After an error the engine may wait for ever for its own threads when it is dropped; the
-/// process ends anyway.
-fn storage_failed(store: Arc<dyn Store>, error: StoreError) -> RunError {
+/// Leaks a failed store and returns the error. After a failure, dropping the engine may wait
+/// forever for its threads, and the process is exiting anyway.
+fn storage_failed(store: Arc<dyn Store>, error: StoreError) -> NodeRunError {
     std::mem::forget(store);
     error.into()
 }
 
-/// How long a stopping node waits for its peers to hear that it goes.
-const GOODBYE: Duration = Duration::from_millis(500);
+/// Time that a stopping node waits for its peers to be notified.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 fn read_view(path: &Path) -> Result<View, ConfigError> {
     let text = small_file::read_text(path, VIEW_BYTES_MAX)
         .map_err(|source| ConfigError::Read { path: path.into(), source })?;
     serde_json::from_str(&text).map_err(|error| ConfigError::View {
         path: path.into(),
-        reason: small_file::in_short(error),
+        reason: small_file::truncate_message(error),
     })
 }
 
 pub(crate) fn stored_view(store: &dyn Store) -> Result<Option<View>, StoreError> {
-    let Some(sealed) = store.get(Space::Meta, rows::VIEW)? else { return Ok(None) };
+    let Some(sealed) = store.get(Keyspace::Meta, rows::VIEW)? else { return Ok(None) };
     let bytes = meta::open(rows::VIEW, &sealed)?;
     postcard::from_bytes(&bytes)
         .map(Some)
-        .map_err(|error| StoreError(format!("the stored view is damaged: {error}")))
+        .map_err(|error| StoreError(format!("the stored view is corrupt: {error}")))
 }
 
-fn check_removed(view: &View, node: NodeId) -> Result<(), RunError> {
+fn check_removed(view: &View, node: NodeId) -> Result<(), NodeRunError> {
     match view.removed_since(node) {
-        Some(epoch) => Err(RunError::Removed { node, epoch }),
+        Some(epoch) => Err(NodeRunError::Removed { node, epoch }),
         None => Ok(()),
     }
 }
 
-/// Whether this node stands in the view, at its address. Gives that view, and the one in which it does: others may have
-/// a newer one.
+/// Checks that this node is a member at its listen address. Returns the view to start with and the
+/// view that confirms the address, which may be a newer one from a peer.
 async fn check_view(
     view: View,
     config: &NodeConfig,
     path: &Path,
     identity: &Identity,
 ) -> Result<(View, View), ConfigError> {
-    let wrong = |reason: String| ConfigError::View { path: path.into(), reason };
+    let mismatch = |reason: String| ConfigError::View { path: path.into(), reason };
     let (node, listen) = (config.node, config.listen);
     let member =
-        view.member(node).ok_or_else(|| wrong(format!("the view has no member {node}")))?;
+        view.member(node).ok_or_else(|| mismatch(format!("the view has no member {node}")))?;
     let old = member.address;
     if old == listen {
         return Ok((view.clone(), view));
     }
-    let mut rest = String::new();
-    match readdress::ask(&view, config, identity).await {
-        Asked::Moved(newer) => return Ok((view, *newer)),
-        Asked::Alone => {
-            if let Some(moved) = moved_by_hand(&view, config)? {
-                tracing::warn!(%old, %listen, "goes on at another address: too few others are there to be told");
+    let mut advice = String::new();
+    match readdress::check_address(&view, config, identity).await {
+        AddressCheck::Moved(newer) => return Ok((view, *newer)),
+        AddressCheck::NoQuorum => {
+            if let Some(moved) = view_with_edited_addresses(&view, config)? {
+                tracing::warn!(%old, %listen, "continuing at a new address: too few other nodes are reachable to \
+                         register it");
                 return Ok((moved.clone(), moved));
             }
-            rest = format!(
-                ". If all nodes were moved at once, write the new addresses into {} of each",
+            advice = format!(
+                ". If all nodes were moved at once, write the new addresses into {} on each node",
                 config.view.display()
             );
         }
-        Asked::NotTold => {}
+        AddressCheck::NotRegistered => {}
     }
-    Err(wrong(format!(
-        "the view has {node} at {old}, and the configuration listens on {listen}. The others look for it at the first address: \
-         correct `listen`, or, if the node was moved, tell the others: atoll cluster alter {node} --address {listen}. If this is a copy \
-         of a node that runs there: a node has one directory and one address; a further one needs a number, a certificate and an \
-         empty directory of its own{rest}"
+    Err(mismatch(format!(
+        "the view has {node} at {old}, but the configuration listens on {listen}. Other \
+             nodes connect to the address in the view: correct `listen` or, if the node was \
+             moved, run: atoll cluster alter {node} --address {listen}. If this is a copy of a \
+             node that still runs there, note that an additional node needs its own ID, \
+             certificate and empty directory{advice}"
     )))
 }
 
-/// The view with the addresses that somebody has written into the view file, if they say that this node is where it listens. Who is
-/// alone need not write anything.
-fn moved_by_hand(view: &View, config: &NodeConfig) -> Result<Option<View>, ConfigError> {
+/// Returns the view with the addresses from the view file, if that lists this node at its listen
+/// address. A single-node cluster needs no edited file.
+fn view_with_edited_addresses(
+    view: &View,
+    config: &NodeConfig,
+) -> Result<Option<View>, ConfigError> {
     let (node, listen) = (config.node, config.listen);
     if view.members().len() == 1 {
-        return Ok(Some(view.at(|_| Some(listen))));
+        return Ok(Some(view.with_addresses(|_| Some(listen))));
     }
     let written = read_view(&config.view)?;
-    let moved = view.at(|id| written.member(id).map(|member| member.address));
+    let moved = view.with_addresses(|id| written.member(id).map(|member| member.address));
     Ok(Some(moved)
         .filter(|moved| moved.member(node).is_some_and(|member| member.address == listen)))
 }

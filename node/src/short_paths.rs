@@ -1,20 +1,21 @@
-//! A switch for the short paths, so that the simulator can run a history with and without them and compare the answers.
+//! A switch for the fast paths, so that the simulator can run a history with and without them and
+//! compare the results.
 //!
-//! | short path | instead of |
+//! | fast path | instead of |
 //! |---|---|
-//! | a read that need not wait is answered in place | a task of its own |
-//! | a change takes the causal part from memory | reading the record |
-//! | a read asks other owners whether they hold the same | fetching their values |
-//! | keys share messages between nodes | a message each |
+//! | a read that need not wait is handled inline | spawning a task |
+//! | a change uses the cached causal part | reading the record |
+//! | a read sends its digest to the other owners | fetching their values |
+//! | messages between nodes are batched | one message per key |
 //!
-//! The switch exists with the feature `mutations` only. A real node always takes them.
+//! The switch exists only with the `mutations` feature. Production nodes always use the fast paths.
 
 #[cfg(feature = "mutations")]
 thread_local! {
     static ARE_ON: std::cell::Cell<bool> = const { std::cell::Cell::new(true) };
 }
 
-/// Switches them for the nodes of this thread.
+/// Enables or disables the fast paths for the nodes on this thread.
 #[cfg(feature = "mutations")]
 pub fn set(are_on: bool) {
     ARE_ON.set(are_on);

@@ -1,12 +1,18 @@
-//! What a node keeps, and when it may say so.
+//! A node's persistent storage, and the rules for acknowledging writes.
 //!
-//! From the disk upwards: a [`Store`] is an ordered map with atomic batches and one `sync`; it has two implementations,
-//! [`engine::EngineStore`] on a real disk and [`memory::MemoryStore`], which can lose what was not synced, and
-//! [`crate::testing::faulty_store::FaultyStore`] breaks either on command. [`commit::Disk`] gathers writes, applies and syncs them together and
-//! only then lets them be acknowledged. [`record`] is one key's row with its checksum, [`meta`] one of the node's own,
-//! [`summary`] what is said of a record beside it, [`rows`] how rows are named, [`mark`] remembers the last commit outside
-//! the store, [`directory`] is what else lies in the data directory, and
-//! [`crate::testing::damage`] what may be done to it on purpose.
+//! A [`Store`] is an ordered map with atomic batches and a `sync` operation.
+//! [`engine::EngineStore`] implements it on a real disk, and [`memory::MemoryStore`] in memory with
+//! simulated loss of unsynced writes. [`crate::testing::faulty_store::FaultyStore`] injects
+//! failures into either. [`commit::CommitQueue`] groups writes, applies and syncs them together,
+//! and only then acknowledges them.
+//!
+//! - [`record`]: the row of one key, with its checksum
+//! - [`meta`]: the node's metadata rows
+//! - [`summary`]: the digest row stored with each record
+//! - [`rows`]: the encoding of row keys
+//! - [`mark`]: the last commit number, kept outside the store
+//! - [`directory`]: the other files in the data directory
+//! - [`crate::testing::damage`]: deliberate corruption of those files
 
 use std::sync::Arc;
 
@@ -26,119 +32,127 @@ pub mod record;
 pub mod rows;
 pub mod summary;
 
-pub use damage::{Damage, Entries, Page, ReadError, Verified};
+pub use damage::{StoreDamage, StoreEntryIter, StorePage, StoreReadError, VerifyProgress};
 
-/// Which of the ordered maps.
+/// One of the ordered maps in a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Space {
+pub enum Keyspace {
     /// Records of keys.
     Data,
-    /// States kept for others.
+    /// Hints stored for other owners.
     Hints,
-    /// The node's own: leases, starts, the view, the commit number.
+    /// The node's metadata: counter reservations, starts, the view, the commit number.
     Meta,
-    /// Per record a fingerprint of its state, under the record's name: the trees are rebuilt from these.
+    /// The digest of each record's state, under the record's row key. The Merkle trees are built
+    /// from these.
     Digests,
-    /// Damaged records, under their names; while one is here its key is in doubt.
+    /// Corrupt records, under their row keys. A key is unverified while it has a row here.
     Quarantine,
-    /// A second copy of [`Space::Meta`], maintained by [`guard::GuardedStore`].
+    /// A second copy of [`Keyspace::Meta`], maintained by [`guard::GuardedStore`].
     Mirror,
 }
 
-impl Space {
-    /// All of them.
-    pub const ALL: [Space; 6] =
-        [Space::Data, Space::Hints, Space::Meta, Space::Digests, Space::Quarantine, Space::Mirror];
+impl Keyspace {
+    /// All keyspaces.
+    pub const ALL: [Keyspace; 6] = [
+        Keyspace::Data,
+        Keyspace::Hints,
+        Keyspace::Meta,
+        Keyspace::Digests,
+        Keyspace::Quarantine,
+        Keyspace::Mirror,
+    ];
 }
 
-/// One row to be written or removed.
+/// A write or delete of one row.
 #[derive(Clone, Debug)]
-pub struct Write {
-    /// Where.
-    pub space: Space,
-    /// The row's name: 1 to 65,534 bytes.
+pub struct RowWrite {
+    /// The keyspace.
+    pub space: Keyspace,
+    /// The row key: 1 to 65,534 bytes.
     pub row: Bytes,
-    /// What it shall hold; `None` removes it.
+    /// The new value; `None` deletes the row.
     pub value: Option<Bytes>,
 }
 
-impl Write {
-    /// Bytes of the name and the value.
+impl RowWrite {
+    /// Returns the size of the row key plus the value.
     pub fn bytes(&self) -> usize {
         self.row.len() + self.value.as_ref().map_or(0, Bytes::len)
     }
 }
 
-/// How much fits on the file system that holds a store.
+/// The size and free space of the file system that holds a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
-    /// Bytes this process may still take.
+pub struct DiskCapacity {
+    /// Bytes available to this process.
     pub free_bytes: u64,
-    /// Bytes in all.
+    /// Total size in bytes.
     pub total_bytes: u64,
 }
 
-/// The storage engine failed. There is no second try: after a failed fsync nobody knows what is on the disk.
+/// A storage engine failure. It is never retried, because the disk's content is unknown after a
+/// failed fsync.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("storage failed: {0}")]
 pub struct StoreError(pub String);
 
 /// An ordered map with atomic batches. All calls block.
 pub trait Store: Send + Sync {
-    /// The value of a row.
+    /// Returns the value of a row.
     ///
     /// # Errors
-    /// The engine failed, or the row is damaged.
-    fn get(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, StoreError>;
+    /// The engine failed, or the row is corrupt.
+    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Up to `limit` rows whose name begins with `prefix`, in order, after the row `after`.
+    /// Returns up to `limit` rows whose key begins with `prefix`, in order, after the row `after`.
     ///
     /// # Errors
-    /// The engine failed, or the scanned range contains damage.
+    /// The engine failed, or the scanned range contains corruption.
     fn scan(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError>;
 
-    /// Like [`Store::get`], but distinguishes damage from a failure of the store.
+    /// Like [`Store::get`], but distinguishes corruption from a failure of the store.
     ///
     /// # Errors
-    /// The row is or may be damaged, or the store has failed.
-    fn read(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, ReadError> {
+    /// The row is or may be corrupt, or the store has failed.
+    fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
         Ok(self.get(space, row)?)
     }
 
-    /// Like [`Store::scan`], but steps over damage and reports it. Only intact rows count
+    /// Like [`Store::scan`], but skips corrupt ranges and reports them. Only intact rows count
     /// against `limit`.
     ///
     /// # Errors
     /// The store has failed.
     fn read_page(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
-    ) -> Result<Page, StoreError> {
-        Ok(Page { rows: self.scan(space, prefix, after, limit)?, damage: Vec::new() })
+    ) -> Result<StorePage, StoreError> {
+        Ok(StorePage { rows: self.scan(space, prefix, after, limit)?, damage: Vec::new() })
     }
 
-    /// Returns all known damage that has not been resolved.
-    fn damage(&self) -> Vec<Damage> {
+    /// Returns all known corruption that has not been resolved.
+    fn damage(&self) -> Vec<StoreDamage> {
         Vec::new()
     }
 
-    /// Returns a counter that increases when damage is found, before the read that found it
+    /// Returns a counter that increases when corruption is found, before the read that found it
     /// returns. It is cheap to poll.
     fn damage_found(&self) -> u64 {
         0
     }
 
-    /// Durably discards damaged data; see [`atoll_engine::Engine::resolve_damage`]. Unknown IDs
-    /// are ignored.
+    /// Durably discards corrupt data; see [`atoll_engine::Engine::resolve_damage`]. Unknown IDs are
+    /// ignored.
     ///
     /// # Errors
     /// The store has failed.
@@ -151,55 +165,57 @@ pub trait Store: Send + Sync {
     ///
     /// # Errors
     /// The store has failed.
-    fn verify(&self, _budget_bytes: u64) -> Result<Verified, StoreError> {
-        Ok(Verified { bytes: 0, is_complete: true })
+    fn verify(&self, _budget_bytes: u64) -> Result<VerifyProgress, StoreError> {
+        Ok(VerifyProgress { bytes: 0, is_complete: true })
     }
 
-    /// Applies all writes or none. Reads see them at once; a crash may still lose them.
+    /// Applies all writes atomically. Reads see them immediately, but a crash may still lose them.
     ///
     /// # Errors
     /// The engine failed.
-    fn apply(&self, writes: &[Write]) -> Result<(), StoreError>;
+    fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError>;
 
-    /// Whatever was applied before this call is on stable storage when it returns.
+    /// Makes all previously applied writes durable.
     ///
     /// # Errors
-    /// The engine failed; what was applied since the last sync may or may not be there.
+    /// The engine failed. Writes applied since the last sync may or may not be on disk.
     fn sync(&self) -> Result<(), StoreError>;
 
-    /// What was missing when it was opened, if the store can tell, until something has been written and synced since.
+    /// Describes the data that was missing when the store was opened, if any was detected. Cleared
+    /// by the first synced write.
     fn lost(&self) -> Option<String> {
         None
     }
 
-    /// About how many rows.
-    fn rows(&self, space: Space) -> u64;
+    /// Returns the approximate number of rows.
+    fn rows(&self, space: Keyspace) -> u64;
 
-    /// Bytes taken on disk.
+    /// Returns the bytes used on disk.
     fn disk_bytes(&self) -> u64;
 
-    /// How much still fits; `None` where nobody can tell.
-    fn room(&self) -> Option<Room>;
+    /// Returns the size and free space of the file system, or `None` if they are unknown.
+    fn capacity(&self) -> Option<DiskCapacity>;
 
-    /// Begins to give back the space of what was overwritten and removed, and returns at once. An engine that is written to does
-    /// that by itself.
+    /// Starts reclaiming the space of overwritten and deleted rows, and returns immediately. An
+    /// engine that receives writes does this automatically.
     fn reclaim(&self);
 
-    /// All rows as they are now, whatever is written later. Taken at once; while it is held, the store keeps on disk what
-    /// is overwritten and removed.
-    fn snapshot(&self) -> Arc<dyn Snapshot>;
+    /// Returns a point-in-time snapshot of all rows. Taking it is immediate. While it is held, the
+    /// store retains overwritten and deleted data on disk.
+    fn snapshot(&self) -> Arc<dyn StoreSnapshot>;
 }
 
-/// Rows of a store at one moment.
-pub trait Snapshot: Send + Sync {
-    /// The rows of a space in order, after the row `after`, each read from the disk when it is its turn.
-    fn rows_after(&self, space: Space, after: Option<&[u8]>) -> Rows<'_>;
+/// A point-in-time view of a store's rows.
+pub trait StoreSnapshot: Send + Sync {
+    /// Iterates lazily over the rows of a keyspace in order, after the row `after`.
+    fn rows_after(&self, space: Keyspace, after: Option<&[u8]>) -> RowIter<'_>;
 
-    /// Like [`Snapshot::rows_after`], but distinguishes damage from a failure of the store.
-    fn entries_after(&self, space: Space, after: Option<&[u8]>) -> Entries<'_> {
+    /// Like [`StoreSnapshot::rows_after`], but distinguishes corruption from a failure of the
+    /// store.
+    fn entries_after(&self, space: Keyspace, after: Option<&[u8]>) -> StoreEntryIter<'_> {
         Box::new(self.rows_after(space, after).map(|row| Ok(row?)))
     }
 }
 
-/// Names and values, or that the engine failed.
-pub type Rows<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreError>> + 'a>;
+/// An iterator over row keys and values that can fail with an engine error.
+pub type RowIter<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreError>> + 'a>;

@@ -10,22 +10,23 @@ use crate::threads::Scope;
 
 /// The set of running background tasks, shared by all subsystems of a node.
 #[derive(Default)]
-pub(crate) struct Tasks(Mutex<State>);
+pub(crate) struct Tasks(Mutex<TaskTable>);
 
 #[derive(Default)]
-struct State {
-    next: u64,
+struct TaskTable {
+    next_id: u64,
     running: BTreeMap<u64, AbortHandle>,
     stopped: bool,
 }
 
 impl Tasks {
-    /// Runs something in the background, until it ends or the node does. Each of its steps has the whole node to itself.
+    /// Spawns a background task that runs until it completes or the node halts. Each of its steps
+    /// has exclusive access to the node.
     pub(crate) fn spawn(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
         self.spawn_in(Scope::Node, work);
     }
 
-    /// The same for work that needs less, and may run beside other work.
+    /// Like `spawn`, but in a narrower scope, so the task may run concurrently with others.
     pub(crate) fn spawn_in(
         self: &Arc<Self>,
         scope: Scope,
@@ -35,15 +36,15 @@ impl Tasks {
         if tasks.stopped {
             return;
         }
-        let number = tasks.next;
-        tasks.next += 1;
-        let all = Arc::downgrade(self);
-        let task = tokio::spawn(scope.around(work).map(move |()| {
-            if let Some(all) = all.upgrade() {
-                all.0.lock().running.remove(&number);
+        let task_id = tasks.next_id;
+        tasks.next_id += 1;
+        let registry = Arc::downgrade(self);
+        let task = tokio::spawn(scope.wrap(work).map(move |()| {
+            if let Some(registry) = registry.upgrade() {
+                registry.0.lock().running.remove(&task_id);
             }
         }));
-        tasks.running.insert(number, task.abort_handle());
+        tasks.running.insert(task_id, task.abort_handle());
     }
 
     /// Aborts all running tasks and ignores any that are spawned later.

@@ -1,25 +1,32 @@
-//! The threads of a node, and which of its work may run at the same time.
+//! The threads of a node, and the rules for which tasks may run concurrently.
 //!
-//! A node's code is written in **steps**: stretches between two awaits, in which nobody else changes what the step looks at. With one
-//! thread that is so by itself. With several, each task names its [`Scope`], and the scope's lock is held while the task is polled:
+//! Node code is written in **steps**: the code between two awaits, during which no other task
+//! modifies the state that the step accesses. With one thread this holds automatically. With
+//! several, each task declares a [`Scope`], whose lock is held while the task is polled:
 //!
-//! | scope | who | runs beside |
-//! |---|---|---|
-//! | `Partition` | gets, puts, replicates and rounds of one key | other partitions, and `Shared` |
-//! | `Shared` | what only splits and gathers: batches, many keys, a transaction's coordinator | all but `Node` |
-//! | `Node` | the default: views, buckets, repair, moves, collection, Raft | nothing |
+//! - `Partition` is for gets, puts, replication and Paxos rounds of one key. It runs concurrently
+//!   with other partitions and with `Shared`.
+//! - `Shared` is for work that only fans out and collects results: batches, multi-key requests and
+//!   transaction coordinators. It runs concurrently with everything except `Node`.
+//! - `Node` is the default, used for views, buckets, repair, partition moves, garbage collection
+//!   and Raft. It is exclusive.
 //!
-//! This is locking with multiple granularities (Gray, Lorie, Putzolu, "Granularity of locks in a shared data base", 1975), for one step
-//! at a time. QUIC, TLS and the encoding of frames are outside all scopes. What partitions share (the disk's queue, trees, counters,
-//! the failure detector) has short mutexes of its own, and may change during their steps.
+//! This is multiple granularity locking (Gray, Lorie, Putzolu, "Granularity of locks in a shared
+//! data base", 1975), applied to one step at a time. QUIC, TLS and frame encoding run outside all
+//! scopes. State that partitions share (the commit queue, Merkle trees, counters, the failure
+//! detector) has its own briefly held mutexes and may change during a partition's step.
 //!
-//! **No deadlock**: a thread takes the node's lock once, then one partition's at most. It gives up that one before it takes another, and both
-//! before it takes the whole node. So entering a scope that the present one does not cover ends a step, as an await does.
+//! **Deadlock freedom.** A thread takes the node lock once and then at most one partition lock. It
+//! releases the partition lock before taking another, and releases both before locking the node
+//! exclusively. Entering a scope that the current one does not cover therefore ends a step, just as
+//! an await does.
 //!
-//! **Checked on one thread, too.** There no lock is taken, but scopes are tracked. In tests and in the simulator every access to a row
-//! and every change of the whole node asserts its scope ([`Scope::assert_held`]), so a missing lock fails without any race.
+//! **Single-threaded checks.** With one thread no locks are taken, but scopes are still tracked. In
+//! tests and in the simulator, every row access and every node-wide change asserts its scope
+//! ([`Scope::assert_held`]), so a missing lock is detected without a race.
 //!
-//! The price: a step of the whole node stops all keys, for as long as it would on one thread.
+//! The cost is that a step in the `Node` scope blocks all keys for as long as it would on a single
+//! thread.
 
 use std::{
     cell::RefCell,
@@ -34,46 +41,48 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use pin_project_lite::pin_project;
 use tokio::runtime::Builder;
 
-/// Runs a node's life on so many threads. One is the caller's own.
-pub(crate) fn block_on<T>(threads: NonZeroUsize, life: impl Future<Output = T>) -> io::Result<T> {
+/// Runs a node's main future on a runtime with the given number of threads. A single-threaded
+/// runtime uses the calling thread.
+pub(crate) fn block_on<T>(threads: NonZeroUsize, main: impl Future<Output = T>) -> io::Result<T> {
     let is_parallel = threads.get() > 1;
     let mut builder =
         if is_parallel { Builder::new_multi_thread() } else { Builder::new_current_thread() };
-    let begin = move || THREAD.with_borrow_mut(|thread| thread.is_parallel = is_parallel);
-    begin();
-    builder.worker_threads(threads.get()).thread_name("atoll-worker").on_thread_start(begin);
-    Ok(builder.enable_all().build()?.block_on(Scope::Node.around(life)))
+    let init_thread = move || THREAD.with_borrow_mut(|thread| thread.is_parallel = is_parallel);
+    init_thread();
+    builder.worker_threads(threads.get()).thread_name("atoll-worker").on_thread_start(init_thread);
+    Ok(builder.enable_all().build()?.block_on(Scope::Node.wrap(main)))
 }
 
-/// Whether the caller's node has more than one.
-pub(crate) fn are_several() -> bool {
+/// Returns true if the calling node runs on more than one thread.
+pub(crate) fn is_multi_threaded() -> bool {
     THREAD.with_borrow(|thread| thread.is_parallel)
 }
 
-/// What a step has to itself.
+/// The state to which a step has exclusive access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// Nothing. The view, the buckets and the incarnation stay as they are.
+    /// No exclusive access. The view, the buckets and the incarnation do not change during the
+    /// step.
     Shared,
-    /// The records, hints and leases of one partition.
+    /// The records, hints and counter reservations of one partition.
     Partition(Partition),
-    /// Everything.
+    /// The entire node.
     Node,
 }
 
 impl Scope {
-    /// Takes one step in this scope. The caller holds no mutex.
+    /// Runs one step in this scope. The caller must not hold a mutex.
     pub(crate) fn run<T>(self, step: impl FnOnce() -> T) -> T {
-        let _entered = Entered::new(self);
+        let _entered = ScopeGuard::new(self);
         step()
     }
 
-    /// The same work, each step of it in this scope.
-    pub(crate) fn around<F: Future>(self, work: F) -> Scoped<F> {
+    /// Wraps a future so that each of its steps runs in this scope.
+    pub(crate) fn wrap<F: Future>(self, work: F) -> Scoped<F> {
         Scoped { scope: self, work }
     }
 
-    /// In tests and in the simulator: panics unless the present step has this to itself.
+    /// Panics unless the current step holds this scope. Active only in tests and in the simulator.
     #[track_caller]
     pub(crate) fn assert_held(self) {
         if cfg!(any(debug_assertions, feature = "mutations")) {
@@ -89,7 +98,7 @@ impl Scope {
 }
 
 pin_project! {
-    /// Work that is polled in a scope.
+    /// A future that is polled inside a scope.
     pub(crate) struct Scoped<F> {
         scope: Scope,
         #[pin]
@@ -106,32 +115,32 @@ impl<F: Future> Future for Scoped<F> {
     }
 }
 
-/// Goes back to the outer scope when it is dropped.
-struct Entered {
+/// Restores the outer scope when dropped.
+struct ScopeGuard {
     outer: Option<Scope>,
 }
 
-impl Entered {
-    fn new(scope: Scope) -> Option<Entered> {
+impl ScopeGuard {
+    fn new(scope: Scope) -> Option<ScopeGuard> {
         THREAD.with_borrow_mut(|thread| match thread.scope {
             Some(outer) if outer.covers(scope) => None,
             outer => {
                 thread.switch_to(Some(scope));
-                Some(Entered { outer })
+                Some(ScopeGuard { outer })
             }
         })
     }
 }
 
-impl Drop for Entered {
+impl Drop for ScopeGuard {
     fn drop(&mut self) {
         THREAD.with_borrow_mut(|thread| thread.switch_to(self.outer));
     }
 }
 
-/// The scope that a thread is in, and its locks.
+/// A thread's current scope and the locks that it holds.
 #[derive(Default)]
-struct Thread {
+struct ThreadScope {
     is_parallel: bool,
     scope: Option<Scope>,
     exclusive: Option<RwLockWriteGuard<'static, ()>>,
@@ -139,7 +148,7 @@ struct Thread {
     stripe: Option<MutexGuard<'static, ()>>,
 }
 
-impl Thread {
+impl ThreadScope {
     fn switch_to(&mut self, scope: Option<Scope>) {
         self.scope = scope;
         if !self.is_parallel {
@@ -154,8 +163,8 @@ impl Thread {
         };
         match scope {
             Some(Scope::Node) => self.exclusive = Some(NODE.write()),
-            Some(Scope::Partition(at)) => {
-                self.stripe = Some(STRIPES[at.index() % STRIPES.len()].0.lock());
+            Some(Scope::Partition(partition)) => {
+                self.stripe = Some(STRIPES[partition.index() % STRIPES.len()].0.lock());
             }
             Some(Scope::Shared) | None => {}
         }
@@ -163,16 +172,17 @@ impl Thread {
 }
 
 thread_local! {
-    static THREAD: RefCell<Thread> = RefCell::default();
+    static THREAD: RefCell<ThreadScope> = RefCell::default();
 }
 
-/// A process runs one node. The lock is eventually fair: neither requests nor background work can starve the other.
+/// The node-wide lock; a process runs only one node. The lock is eventually fair, so requests and
+/// background work cannot starve each other.
 static NODE: RwLock<()> = RwLock::new(());
 
-/// One for each partition of the default ring. Those of a larger ring share them.
+/// One lock per partition of the default ring. In a larger ring, partitions share locks.
 static STRIPES: [Stripe; 1024] = [const { Stripe(Mutex::new(())) }; _];
 
-/// A lock on a cache line of its own.
+/// A lock padded to its own cache line.
 #[repr(align(64))]
 struct Stripe(Mutex<()>);
 
@@ -189,20 +199,21 @@ mod tests {
     const A: Scope = Scope::Partition(Partition(0));
     const B: Scope = Scope::Partition(Partition(1));
 
-    /// Loses updates unless it is alone.
+    /// Increments non-atomically, so updates are lost without mutual exclusion.
     fn add(number: &AtomicU64) {
         let before = number.load(Relaxed);
         std::thread::yield_now();
         number.store(before + 1, Relaxed);
     }
 
-    /// Also in opposite orders, and from a partition to the whole node: plain nested locks would deadlock.
+    /// Includes opposite lock orders and escalation from a partition to the node, where plain
+    /// nested locks would deadlock.
     #[test]
-    fn steps_lose_no_update_however_scopes_are_nested() {
+    fn nested_scopes_neither_deadlock_nor_lose_updates() {
         let numbers = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
         let work = |outer: Scope| {
             let numbers = numbers.clone();
-            tokio::spawn(outer.around(async move {
+            tokio::spawn(outer.wrap(async move {
                 for _ in 0..200 {
                     A.run(|| add(&numbers[0]));
                     B.run(|| add(&numbers[1]));
@@ -221,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_leaves_the_others_free() {
+    fn partition_scope_does_not_lock_other_partitions() {
         THREAD.with_borrow_mut(|thread| thread.is_parallel = true);
         Scope::Partition(Partition(7)).run(|| {
             assert!(STRIPES[7].0.is_locked() && !STRIPES[8].0.is_locked());
@@ -232,7 +243,7 @@ mod tests {
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic = "needs Partition"]
-    fn a_missing_lock_is_noticed_on_one_thread() {
+    fn missing_scope_panics_on_a_single_thread() {
         A.run(|| B.assert_held());
     }
 }

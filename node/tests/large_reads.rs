@@ -1,7 +1,7 @@
-//! What reads of a large key hold when many ask for it at the same time.
+//! Memory use of concurrent reads of a large key.
 //!
-//! 36 of them took 2.8 GB of one node. All nodes and the network are in this process, so what is measured is more than any node
-//! holds, and has one bound all the same.
+//! 36 such reads once used 2.8 GB on one node. All nodes and the network share this process, so the
+//! measurement overestimates the use of any single node, but is still bounded.
 
 use std::time::Duration;
 
@@ -13,42 +13,44 @@ use peak_alloc::PeakAlloc;
 #[expect(dead_code, reason = "shared with the tests of the cluster, which need more of it")]
 mod cluster;
 
-use cluster::{Cluster, With, blind, r, values, w};
+use cluster::{RequestOptions, TestCluster, blind, r, values, w};
 
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 
 const KEY: &str = "k";
 
-/// So many megabytes the key has.
+/// The number of 1 MiB values in the key.
 const VALUES: usize = 15;
 
-/// Four reads of 15 MB have room at a time. Without that bound it is 1,120 MB at an owner and 580 at another node.
+/// Four reads of 15 MB are admitted at a time. Without that limit the peak is 1,120 MB through an
+/// owner and 580 MB through another node.
 const PEAK_BYTES_MAX: usize = 400 << 20;
 
 #[tokio::test(start_paused = true)]
-async fn reads_of_a_large_key_wait_for_room() {
-    let cluster = Cluster::start(4).await;
+async fn concurrent_reads_of_a_large_key_use_bounded_memory() {
+    let cluster = TestCluster::start(4).await;
     let (owner, other) = (cluster.owners(KEY)[0], cluster.not_owner(KEY));
     let value = "v".repeat(VALUE_BYTES_MAX);
     for _ in 0..VALUES {
-        cluster.put(owner, KEY, &value, &blind(), &w(3)).await.expect("there is room");
+        cluster.put(owner, KEY, &value, &blind(), &w(3)).await.expect("within the limit");
     }
     let nodes = cluster.up();
     for (from, to) in nodes.iter().flat_map(|from| nodes.iter().map(move |to| (*from, *to))) {
-        cluster.network.slow(from, to, Duration::from_millis(20)); // or they would be answered one after the other
+        // Otherwise the reads would be served one after another.
+        cluster.network.set_delay(from, to, Duration::from_millis(20));
     }
     for via in [owner, other] {
         MEMORY.reset_peak_usage();
         let before = MEMORY.current_usage();
-        let with = With { timeout_ms: 60_000, ..r(2) };
+        let options = RequestOptions { timeout_ms: 60_000, ..r(2) };
         let mut reads: FuturesUnordered<_> =
-            (0..36).map(|_| cluster.get(via, KEY, &with)).collect();
+            (0..36).map(|_| cluster.get(via, KEY, &options)).collect();
         while let Some(found) = reads.next().await {
-            assert_eq!(values(&found.expect("each has its turn")).len(), VALUES);
+            assert_eq!(values(&found.expect("every read is eventually admitted")).len(), VALUES);
         }
-        let held = MEMORY.peak_usage() - before;
-        println!("via {via}: {} MiB at most", held >> 20);
-        assert!(held < PEAK_BYTES_MAX, "via {via}: {} MiB", held >> 20);
+        let peak_bytes = MEMORY.peak_usage() - before;
+        println!("via {via}: {} MiB at most", peak_bytes >> 20);
+        assert!(peak_bytes < PEAK_BYTES_MAX, "via {via}: {} MiB", peak_bytes >> 20);
     }
 }

@@ -1,8 +1,8 @@
-//! Lists out of a document, with a most they may have.
+//! Deserialization of length-limited collections.
 //!
-//! serde reads a list to its end before anybody can look at it, and a list of empty lists takes a
-//! byte per entry in a document and twenty-four in memory. So the tables of a view stop at the
-//! greatest number that a view could have, while they are read.
+//! Serde reads a whole list before it can be validated, and an empty nested list takes one byte in
+//! the input but 24 bytes in memory. The tables of a view are therefore limited to their maximum
+//! valid length during deserialization.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,7 @@ use std::marker::PhantomData;
 
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 
-use crate::{Move, NodeId, Partition, REPLICAS_MAX};
+use crate::{NodeId, Partition, PartitionMove, REPLICAS_MAX};
 
 /// The owners of one partition.
 struct OwnerList(Vec<NodeId>);
@@ -21,47 +21,47 @@ impl<'de> Deserialize<'de> for OwnerList {
     }
 }
 
-/// Deserializes a list of at most `MOST` entries.
+/// Deserializes a list of at most `MAX` entries.
 ///
 /// # Errors
 /// Fails at the first entry beyond the limit, or if an entry is invalid.
-pub fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MOST: usize>(
+pub fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
     deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
-    deserializer.deserialize_seq(List::<T>(MOST, PhantomData))
+    deserializer.deserialize_seq(BoundedListVisitor::<T>(MAX, PhantomData))
 }
 
-/// The owners of one partition.
+/// Deserializes the owners of one partition.
 pub(crate) fn owners<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<NodeId>, D::Error> {
     list::<D, NodeId, { REPLICAS_MAX as usize }>(deserializer)
 }
 
-/// The owners of each partition, at most `MOST` partitions.
-pub(crate) fn table<'de, D: Deserializer<'de>, const MOST: usize>(
+/// Deserializes the owner table, which has at most `MAX` partitions.
+pub(crate) fn table<'de, D: Deserializer<'de>, const MAX: usize>(
     deserializer: D,
 ) -> Result<Vec<Vec<NodeId>>, D::Error> {
-    let table = list::<D, OwnerList, MOST>(deserializer)?;
+    let table = list::<D, OwnerList, MAX>(deserializer)?;
     Ok(table.into_iter().map(|OwnerList(owners)| owners).collect())
 }
 
-/// The moves of partitions: each partition once, so there are never too many.
+/// Deserializes the active moves. Rejecting duplicate partitions bounds the size of the map.
 pub(crate) fn moves<'de, D: Deserializer<'de>>(
     deserializer: D,
-) -> Result<BTreeMap<Partition, Move>, D::Error> {
-    deserializer.deserialize_map(Moves(PhantomData))
+) -> Result<BTreeMap<Partition, PartitionMove>, D::Error> {
+    deserializer.deserialize_map(MoveMapVisitor(PhantomData))
 }
 
-/// The owners that partitions shall have.
+/// Deserializes the target owners of scheduled moves.
 pub(crate) fn wanted<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<Partition, Vec<NodeId>>, D::Error> {
-    let moves = deserializer.deserialize_map(Moves::<OwnerList>(PhantomData))?;
+    let moves = deserializer.deserialize_map(MoveMapVisitor::<OwnerList>(PhantomData))?;
     Ok(moves.into_iter().map(|(partition, OwnerList(target))| (partition, target)).collect())
 }
 
-struct List<T>(usize, PhantomData<T>);
+struct BoundedListVisitor<T>(usize, PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for List<T> {
+impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedListVisitor<T> {
     type Value = Vec<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -80,20 +80,20 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for List<T> {
     }
 }
 
-struct Moves<T>(PhantomData<T>);
+struct MoveMapVisitor<T>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for Moves<T> {
+impl<'de, T: Deserialize<'de>> Visitor<'de> for MoveMapVisitor<T> {
     type Value = BTreeMap<Partition, T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a map of partitions, each once")
+        write!(f, "a map with unique partitions as keys")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
         let mut all = BTreeMap::new();
         while let Some((partition, target)) = entries.next_entry()? {
             if all.insert(partition, target).is_some() {
-                return Err(A::Error::custom(format!("partition {partition} moves twice")));
+                return Err(A::Error::custom(format!("duplicate move for partition {partition}")));
             }
         }
         Ok(all)

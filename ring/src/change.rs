@@ -1,17 +1,17 @@
-//! How a view becomes the next one: the state machine that the membership log drives.
+//! The membership state machine, which derives the next view from a log entry.
 //!
-//! A [`Command`] is one line of the log, an [`Entry`] that line with its place in it. Every node
-//! that applies the same entries to the same first view has the same view; nothing else may enter.
+//! A [`MembershipEntry`] is a [`MembershipCommand`] with its position in the membership log. The
+//! result depends only on the initial view and the entries, so all nodes compute the same views.
 //!
 //! ```text
-//!   a member   invited ─▶ Joining ─▶ Active ─▶ Leaving ─▶ removed, for ever
-//!                                       └────▶ Dead ─────▶ removed, for ever
+//!   a member   invited ─▶ Joining ─▶ Active ─▶ Leaving ─▶ removed (final)
+//!                                       └────▶ Dead ─────▶ removed (final)
 //!   a partition   old owners ─▶ wanted ─▶ joint ─▶ new owners
 //!                      ◀──────── cancel ───┘
 //! ```
 //!
-//! A change of members says all its moves at once ([`Command::Change`]); they wait as *wanted* until
-//! they begin. What a partition's stages promise is said at [`Move`].
+//! A topology change lists all its moves at once ([`MembershipCommand::Change`]). They are
+//! scheduled (`wanted`) until they begin. See [`PartitionMove`] for the stages of a partition.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,267 +22,276 @@ use serde::{Deserialize, Serialize};
 use crate::document::REMOVED_MAX;
 use crate::placement::{MEMBERS_MAX, REPLICAS_MAX};
 use crate::{
-    Epoch, Invitation, Member, MemberState, Move, NodeId, Partition, Preference, Rejected, Removed,
-    View, copies, targets,
+    Epoch, Invitation, Member, MemberState, NodeId, Partition, PartitionMove, Preference, Rejected,
+    RemovedMember, View, copies, targets,
 };
 
-/// One line of the membership log, in its place.
+/// An entry of the membership log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    /// The epoch that it makes: one above that of the view it is applied to.
+pub struct MembershipEntry {
+    /// The epoch of the resulting view: one more than that of the view it is applied to.
     pub epoch: Epoch,
-    /// When it was proposed, milliseconds since 1970 by the proposer's clock. For people, and for the
-    /// end of invitations.
+    /// The proposal time in milliseconds since the Unix epoch, by the proposer's clock. Used for
+    /// display and to expire invitations.
     pub at_ms: u64,
-    /// What changes.
-    pub command: Command,
+    /// The command to apply.
+    pub command: MembershipCommand,
 }
 
-/// What may change.
+/// A command of the membership state machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Command {
-    /// A node may register under this id, once, until then. Ids of invitations that are over count as
-    /// given: whoever has the join file has a certificate for that id.
+pub enum MembershipCommand {
+    /// Allows one node to register under this ID until the invitation expires. The ID is not reused
+    /// after expiry, because the join file contains a certificate for it.
     Invite {
-        /// Drawn at random by whoever invites; the node shows it.
+        /// A random value chosen by the inviter and presented by the joining node.
         invitation: [u8; 16],
-        /// The id kept for it.
+        /// The ID reserved for the node.
         node: NodeId,
-        /// Milliseconds since 1970 after which it is void.
+        /// The expiry time in milliseconds since the Unix epoch.
         expires_ms: u64,
     },
-    /// An invited node is a member from now on. It owns nothing.
+    /// Adds an invited node as a member that owns no partitions yet.
     Register {
-        /// Its invitation, which is void from now on.
+        /// The invitation, which this command consumes.
         invitation: [u8; 16],
-        /// The id that was kept for it.
+        /// The ID reserved by the invitation.
         node: NodeId,
-        /// Where the others reach it.
+        /// The address at which peers reach the node.
         address: SocketAddr,
-        /// Its zone.
+        /// The zone of the node.
         zone: String,
-        /// Its share of the data relative to the others.
+        /// The node's share of the data relative to the other nodes.
         weight: u32,
     },
-    /// A wish of the operator, with all that has to move for it.
+    /// Applies a topology change and schedules the partition moves that it requires.
     Change {
-        /// The view it was planned with: a plan made for another one is refused.
+        /// The epoch for which the change was planned. It is rejected in any other epoch.
         base: Epoch,
-        /// What is wished.
-        wish: Wish,
-        /// The owners that partitions shall have instead of those they have.
+        /// The requested topology change.
+        change: TopologyChange,
+        /// The target owners of each partition that moves.
         #[serde(with = "targets")]
         moves: BTreeMap<Partition, Vec<NodeId>>,
     },
-    /// These partitions are joint from now on.
+    /// Starts scheduled moves. The partitions now require quorums of both old and new owners.
     Begin {
-        /// Which; each is wanted elsewhere.
+        /// The partitions, each of which must have a scheduled move.
         partitions: Vec<Partition>,
     },
-    /// The new owners of these hold everything; the old ones are released.
+    /// Completes moves whose new owners have all data, and releases the old owners.
     Finish {
-        /// Which, and the epoch in which each became joint: a copy made in another move does not count.
+        /// Each partition with the epoch in which its move began, so that a copy made for an
+        /// earlier move cannot complete the current one.
         partitions: Vec<(Partition, Epoch)>,
     },
-    /// Nothing moves any more: joint partitions stay with their old owners, wanted moves are dropped,
-    /// and members that were leaving stay.
+    /// Cancels all moves. Joint partitions stay with their old owners, scheduled moves are dropped,
+    /// and leaving members become active again.
     Cancel,
-    /// A member that owns nothing is gone for ever.
+    /// Permanently removes a member that owns no partitions.
     Retire {
-        /// Who.
+        /// The member to remove.
         node: NodeId,
     },
-    /// A node has lost memory and begins a new life.
+    /// Starts a new incarnation of a node that has lost data.
     Incarnation {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// The number of the new life: one above the last.
+        /// The new incarnation number, which must be the previous one plus 1.
         incarnation: u32,
     },
-    /// These members vote on the log from now on.
+    /// Replaces the voters of the membership log.
     Voters {
-        /// Who, in ascending order.
+        /// The new voters in ascending order.
         voters: Vec<NodeId>,
     },
-    /// The majority of the voters was lost for good, and the log goes on from what this node had. It
-    /// votes alone until others are chosen.
+    /// Records that the Raft quorum was permanently lost and the log continues from one node's
+    /// copy. That node is the only voter until others are chosen.
     Recovered {
-        /// Whose copy of the log it was.
+        /// The node whose copy of the log was used.
         by: NodeId,
     },
-    /// A member is reached elsewhere from now on. Nothing moves.
+    /// Changes the address of a member without moving data.
     Readdress {
-        /// Who.
+        /// The member.
         node: NodeId,
-        /// Where.
+        /// The new address.
         address: SocketAddr,
     },
 }
 
-/// What an operator may wish.
+/// A topology change requested by an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wish {
-    /// A registered member gets its share.
+pub enum TopologyChange {
+    /// Assigns a registered member its share of the partitions.
     Join {
-        /// Who.
+        /// The joining node.
         node: NodeId,
     },
-    /// A member gives away all it owns, then goes.
+    /// Decommissions a member: moves its partitions away and then removes it.
     Leave {
-        /// Who.
+        /// The leaving node.
         node: NodeId,
     },
-    /// A member is gone and does not come back. What it alone held is lost.
+    /// Removes a permanently failed member. Data that only this member held is lost.
     RemoveDead {
-        /// Who.
+        /// The failed node.
         node: NodeId,
     },
-    /// A registered member takes the seats of another.
+    /// Transfers the replica slots of one member to a newly registered member.
     Replace {
-        /// Who goes.
+        /// The node being replaced.
         old: NodeId,
-        /// Who takes its place.
+        /// The replacement node.
         new: NodeId,
-        /// The old one does not come back.
+        /// True if the old node has failed permanently.
         dead: bool,
     },
-    /// A member's share of the data.
+    /// Changes a member's share of the data.
     Reweight {
-        /// Who.
+        /// The member.
         node: NodeId,
         /// The new weight, at least 1.
         weight: u32,
     },
-    /// A member stands elsewhere.
+    /// Assigns a member to another zone.
     Rezone {
-        /// Who.
+        /// The member.
         node: NodeId,
         /// The new zone.
         zone: String,
     },
-    /// How many owners each partition has.
+    /// Changes the number of owners per partition.
     Replicas {
-        /// The new number.
+        /// The new replication factor.
         replicas: u8,
     },
-    /// Whatever is not as the planner would have it.
+    /// Moves the partitions that differ from the planner's placement.
     Rebalance,
 }
 
-impl fmt::Display for Wish {
+impl fmt::Display for TopologyChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Wish::Join { node } => write!(f, "{node} joins"),
-            Wish::Leave { node } => write!(f, "{node} leaves"),
-            Wish::RemoveDead { node } => write!(f, "{node} is dead and removed"),
-            Wish::Replace { old, new, dead: false } => write!(f, "{new} takes the place of {old}"),
-            Wish::Replace { old, new, dead: true } => {
-                write!(f, "{new} takes the place of {old}, which is dead")
+            TopologyChange::Join { node } => write!(f, "join {node}"),
+            TopologyChange::Leave { node } => write!(f, "decommission {node}"),
+            TopologyChange::RemoveDead { node } => write!(f, "remove dead node {node}"),
+            TopologyChange::Replace { old, new, dead: false } => {
+                write!(f, "replace {old} with {new}")
             }
-            Wish::Reweight { node, weight } => write!(f, "{node} gets weight {weight}"),
-            Wish::Rezone { node, zone } => write!(f, "{node} stands in zone {zone}"),
-            Wish::Replicas { replicas } => write!(f, "{replicas} replicas of each partition"),
-            Wish::Rebalance => write!(f, "rebalanced"),
+            TopologyChange::Replace { old, new, dead: true } => {
+                write!(f, "replace dead node {old} with {new}")
+            }
+            TopologyChange::Reweight { node, weight } => {
+                write!(f, "set the weight of {node} to {weight}")
+            }
+            TopologyChange::Rezone { node, zone } => write!(f, "move {node} to zone {zone}"),
+            TopologyChange::Replicas { replicas } => {
+                write!(f, "set {replicas} replicas per partition")
+            }
+            TopologyChange::Rebalance => write!(f, "rebalance"),
         }
     }
 }
 
-impl fmt::Display for Command {
-    /// What it does, and no secret.
+impl fmt::Display for MembershipCommand {
+    /// Describes the command, omitting the invitation secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = |count: usize, one: &str, more: &str| match count {
             1 => format!("1 partition {one}"),
             _ => format!("{count} partitions {more}"),
         };
         match self {
-            Command::Invite { node, .. } => write!(f, "{node} is invited"),
-            Command::Register { node, address, zone, weight, .. } => {
-                write!(f, "{node} registers at {address}, zone {zone}, weight {weight}")
+            MembershipCommand::Invite { node, .. } => write!(f, "{node} invited"),
+            MembershipCommand::Register { node, address, zone, weight, .. } => {
+                write!(f, "{node} registered at {address}, zone {zone}, weight {weight}")
             }
-            Command::Change { wish, moves, .. } => {
-                write!(f, "{wish}: {}", count(moves.len(), "shall move", "shall move"))
+            MembershipCommand::Change { change, moves, .. } => {
+                write!(f, "{change}: {}", count(moves.len(), "to move", "to move"))
             }
-            Command::Begin { partitions } => {
-                f.write_str(&count(partitions.len(), "begins to move", "begin to move"))
+            MembershipCommand::Begin { partitions } => {
+                f.write_str(&count(partitions.len(), "started moving", "started moving"))
             }
-            Command::Finish { partitions } => {
-                f.write_str(&count(partitions.len(), "has moved", "have moved"))
+            MembershipCommand::Finish { partitions } => {
+                f.write_str(&count(partitions.len(), "finished moving", "finished moving"))
             }
-            Command::Cancel => write!(f, "what moves is stopped"),
-            Command::Retire { node } => write!(f, "{node} is gone"),
-            Command::Incarnation { node, incarnation } => {
-                write!(f, "{node} has lost its votes, and votes as number {incarnation}")
+            MembershipCommand::Cancel => write!(f, "all moves cancelled"),
+            MembershipCommand::Retire { node } => write!(f, "{node} removed"),
+            MembershipCommand::Incarnation { node, incarnation } => {
+                write!(f, "{node} lost its voting state and started incarnation {incarnation}")
             }
-            Command::Voters { voters } => {
+            MembershipCommand::Voters { voters } => {
                 let voters: Vec<String> = voters.iter().map(NodeId::to_string).collect();
-                write!(f, "the voters are {}", voters.join(", "))
+                write!(f, "voters set to {}", voters.join(", "))
             }
-            Command::Recovered { by } => write!(f, "recovered by hand from {by}"),
-            Command::Readdress { node, address } => {
-                write!(f, "{node} is at {address} from now on")
+            MembershipCommand::Recovered { by } => write!(f, "manually recovered from {by}"),
+            MembershipCommand::Readdress { node, address } => {
+                write!(f, "address of {node} changed to {address}")
             }
         }
     }
 }
 
-/// Most invitations at a time.
+/// The maximum number of open invitations.
 pub const INVITATIONS_MAX: usize = 64;
 
-/// Most voters.
+/// The maximum number of Raft voters.
 pub const VOTERS_MAX: usize = 5;
 
-/// The longest name of a zone that a command may give. Every view repeats it for every member.
+/// The maximum length of a zone name in a command. Every view stores the name once per member.
 pub const ZONE_BYTES_MAX: usize = 64;
 
 impl View {
-    /// The next view.
+    /// Applies a log entry and returns the resulting view.
     ///
     /// # Errors
-    /// The command does not fit this view; nothing changes.
-    pub fn apply(&self, entry: &Entry) -> Result<View, Rejected> {
+    /// The command is not valid for this view.
+    pub fn apply(&self, entry: &MembershipEntry) -> Result<View, Rejected> {
         let mut next = self.clone();
         next.advance(entry)?;
-        next.check().expect("a command leaves a view as it must be");
+        next.check().expect("a command must leave the view valid");
         Ok(next)
     }
 
-    /// Makes this the next view. If that is refused, something between the two is left.
-    pub(crate) fn advance(&mut self, entry: &Entry) -> Result<(), Rejected> {
-        let Entry { epoch, at_ms, command } = entry;
+    /// Applies a log entry to this view. On error the view may be partially modified.
+    pub(crate) fn advance(&mut self, entry: &MembershipEntry) -> Result<(), Rejected> {
+        let MembershipEntry { epoch, at_ms, command } = entry;
         let base = self.epoch;
         if epoch.0.checked_sub(1) != Some(base.0) {
-            let made_for = Epoch(epoch.0.saturating_sub(1));
-            return Err(Rejected::OtherEpoch { made_for, now: base });
+            let planned_for = Epoch(epoch.0.saturating_sub(1));
+            return Err(Rejected::OtherEpoch { planned_for, current: base });
         }
         self.epoch = *epoch;
         match command {
-            Command::Invite { invitation, node, expires_ms } => {
+            MembershipCommand::Invite { invitation, node, expires_ms } => {
                 self.invite(*invitation, *node, *at_ms, *expires_ms)?;
             }
-            Command::Register { invitation, node, address, zone, weight } => {
-                self.invited(*invitation, *node, *at_ms)?;
+            MembershipCommand::Register { invitation, node, address, zone, weight } => {
+                self.consume_invitation(*invitation, *node, *at_ms)?;
                 self.register(*node, *address, zone, *weight)?;
             }
-            Command::Change { base: made_for, wish, moves } => {
-                if *made_for != base {
-                    return Err(Rejected::OtherEpoch { made_for: *made_for, now: base });
+            MembershipCommand::Change { base: planned_for, change, moves } => {
+                if *planned_for != base {
+                    return Err(Rejected::OtherEpoch { planned_for: *planned_for, current: base });
                 }
-                self.grant(wish)?;
-                self.want(moves)?;
+                self.apply_to_members(change)?;
+                self.schedule_moves(moves)?;
             }
-            Command::Begin { partitions } => self.begin(partitions)?,
-            Command::Finish { partitions } => self.finish(partitions)?,
-            Command::Cancel => self.cancel()?,
-            Command::Retire { node } => self.retire(*node)?,
-            Command::Incarnation { node, incarnation } => self.reborn(*node, *incarnation)?,
-            Command::Voters { voters } => self.set_voters(voters)?,
-            Command::Recovered { by } => self.set_voters(&[*by])?,
-            Command::Readdress { node, address } => self.readdress(*node, *address)?,
+            MembershipCommand::Begin { partitions } => self.begin(partitions)?,
+            MembershipCommand::Finish { partitions } => self.finish(partitions)?,
+            MembershipCommand::Cancel => self.cancel()?,
+            MembershipCommand::Retire { node } => self.retire(*node)?,
+            MembershipCommand::Incarnation { node, incarnation } => {
+                self.start_incarnation(*node, *incarnation)?
+            }
+            MembershipCommand::Voters { voters } => self.set_voters(voters)?,
+            MembershipCommand::Recovered { by } => self.set_voters(&[*by])?,
+            MembershipCommand::Readdress { node, address } => self.readdress(*node, *address)?,
         }
         Ok(())
     }
 
-    /// Members that may own partitions.
+    /// Returns the members that may own partitions.
     pub fn eligible(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.state == MemberState::Active)
     }
@@ -291,18 +300,19 @@ impl View {
         self.member(node).is_some_and(|member| member.state == MemberState::Active)
     }
 
-    /// The owners a partition has when its present move is over.
+    /// Returns the owners of a partition after its active move, if any, has completed.
     #[must_use]
-    pub fn settled(&self, partition: Partition) -> &[NodeId] {
+    pub fn target_owners(&self, partition: Partition) -> &[NodeId] {
         match self.moves.get(&partition) {
-            Some(Move { target }) => target,
+            Some(PartitionMove { target }) => target,
             None => &self.owners[partition.index()],
         }
     }
 
     fn member_mut(&mut self, node: NodeId) -> Result<&mut Member, Rejected> {
-        if let Some(gone) = self.removed.iter().find(|gone| gone.id == node) {
-            return Err(Rejected::WasRemoved { node, epoch: gone.epoch });
+        if let Some(removed_node) = self.removed.iter().find(|removed_node| removed_node.id == node)
+        {
+            return Err(Rejected::WasRemoved { node, epoch: removed_node.epoch });
         }
         let index = self.members.binary_search_by_key(&node, |member| member.id);
         index.map(|index| &mut self.members[index]).map_err(|_| Rejected::NoMember { node })
@@ -316,11 +326,11 @@ impl View {
         expires_ms: u64,
     ) -> Result<(), Rejected> {
         let epoch = self.epoch;
-        for over in self.invitations.extract_if(.., |open| open.expires_ms < at_ms) {
-            self.removed.push(Removed { id: over.node, incarnation: 0, epoch });
+        for expired in self.invitations.extract_if(.., |pending| pending.expires_ms < at_ms) {
+            self.removed.push(RemovedMember { id: expired.node, incarnation: 0, epoch });
         }
-        let is_kept = self.invitations.iter().any(|open| open.node == node);
-        if is_kept || self.was_seen(node) {
+        let is_reserved = self.invitations.iter().any(|pending| pending.node == node);
+        if is_reserved || self.is_id_used(node) {
             return Err(Rejected::IdTaken { node });
         }
         if self.invitations.len() >= INVITATIONS_MAX {
@@ -334,14 +344,20 @@ impl View {
         Ok(())
     }
 
-    fn was_seen(&self, node: NodeId) -> bool {
-        self.member(node).is_some() || self.removed.iter().any(|gone| gone.id == node)
+    fn is_id_used(&self, node: NodeId) -> bool {
+        self.member(node).is_some()
+            || self.removed.iter().any(|removed_node| removed_node.id == node)
     }
 
-    /// Takes back an invitation, if it is good.
-    fn invited(&mut self, invitation: [u8; 16], node: NodeId, at_ms: u64) -> Result<(), Rejected> {
-        let of = |open: &Invitation| open.id == invitation && open.node == node;
-        let index = self.invitations.iter().position(of).ok_or(Rejected::NoInvitation)?;
+    /// Removes an invitation, and fails if it is unknown or has expired.
+    fn consume_invitation(
+        &mut self,
+        invitation: [u8; 16],
+        node: NodeId,
+        at_ms: u64,
+    ) -> Result<(), Rejected> {
+        let is_match = |pending: &Invitation| pending.id == invitation && pending.node == node;
+        let index = self.invitations.iter().position(is_match).ok_or(Rejected::NoInvitation)?;
         let Invitation { expires_ms, .. } = self.invitations.remove(index);
         if expires_ms < at_ms {
             return Err(Rejected::InvitationExpired { ago_s: (at_ms - expires_ms) / 1000 });
@@ -356,7 +372,7 @@ impl View {
         zone: &str,
         weight: u32,
     ) -> Result<(), Rejected> {
-        if self.was_seen(id) {
+        if self.is_id_used(id) {
             return Err(Rejected::IdTaken { node: id });
         }
         if weight == 0 {
@@ -366,7 +382,7 @@ impl View {
             return Err(Rejected::TooManyMembers);
         }
         check_zone(zone)?;
-        let address = self.free(address, id)?;
+        let address = self.check_address(address, id)?;
         let (zone, state) = (zone.to_owned(), MemberState::Joining);
         let member = Member { id, incarnation: 0, address, zone, weight, state };
         let index = self.members.partition_point(|member| member.id < id);
@@ -374,75 +390,84 @@ impl View {
         Ok(())
     }
 
-    /// The dead have no address: nobody looks for them any more.
+    /// Changes the address of a member. Dead members are rejected because no node contacts them.
     fn readdress(&mut self, node: NodeId, address: SocketAddr) -> Result<(), Rejected> {
-        let address = self.free(address, node)?;
+        let address = self.check_address(address, node)?;
         let member = self.member_mut(node)?;
         if member.state == MemberState::Dead {
-            let needed = "it comes back as a new node only (`atoll cluster token`)".into();
-            return Err(Rejected::WrongState { node, state: member.state, needed });
+            let advice = "it can only rejoin as a new node (`atoll cluster invite`)".into();
+            return Err(Rejected::WrongState { node, state: member.state, advice });
         }
         member.address = address;
         Ok(())
     }
 
-    /// An address as it is kept, if no other member has it.
-    fn free(&self, address: SocketAddr, node: NodeId) -> Result<SocketAddr, Rejected> {
-        // An entry loses the scope on its way: whoever proposed it would have another view.
+    /// Normalizes an address and checks that no other member uses it.
+    fn check_address(&self, address: SocketAddr, node: NodeId) -> Result<SocketAddr, Rejected> {
+        // Serializing an entry drops the IPv6 scope ID. Drop it here too, or the proposer would
+        // compute a different view than its peers.
         let address = SocketAddr::new(address.ip(), address.port());
-        let has_it = |member: &&Member| member.address == address && member.id != node;
-        match self.members.iter().find(has_it) {
+        let has_address = |member: &&Member| member.address == address && member.id != node;
+        match self.members.iter().find(has_address) {
             Some(other) => Err(Rejected::AddressTaken { address, node: other.id }),
             None => Ok(address),
         }
     }
 
-    /// The next view as far as the members go: with this wish granted, and nothing wanted for it yet.
-    pub(crate) fn granted(&self, wish: &Wish) -> Result<View, Rejected> {
+    /// Returns the next view with the change applied to the members but no moves scheduled.
+    pub(crate) fn with_change(&self, change: &TopologyChange) -> Result<View, Rejected> {
         let mut next = self.clone();
         next.epoch = Epoch(self.epoch.0.saturating_add(1));
-        next.grant(wish)?;
+        next.apply_to_members(change)?;
         Ok(next)
     }
 
-    /// What a wish does to the members, before anything moves.
-    fn grant(&mut self, wish: &Wish) -> Result<(), Rejected> {
+    /// Applies a topology change to the members without scheduling any moves.
+    fn apply_to_members(&mut self, change: &TopologyChange) -> Result<(), Rejected> {
         let moving = self.moves.len() + self.wanted.len();
-        let somebody_died =
-            matches!(wish, Wish::RemoveDead { .. } | Wish::Replace { dead: true, .. });
-        if moving > 0 && !somebody_died {
+        let removes_dead_node = matches!(
+            change,
+            TopologyChange::RemoveDead { .. } | TopologyChange::Replace { dead: true, .. }
+        );
+        if moving > 0 && !removes_dead_node {
             return Err(Rejected::Busy { moves: moving });
         }
-        match wish {
-            Wish::Join { node } => self.join(*node)?,
-            Wish::Leave { node } => self.go(*node, MemberState::Leaving)?,
-            Wish::RemoveDead { node } => self.go(*node, MemberState::Dead)?,
-            Wish::Replace { old, new, dead } => {
+        match change {
+            TopologyChange::Join { node } => self.join(*node)?,
+            TopologyChange::Leave { node } => self.start_removal(*node, MemberState::Leaving)?,
+            TopologyChange::RemoveDead { node } => self.start_removal(*node, MemberState::Dead)?,
+            TopologyChange::Replace { old, new, dead } => {
                 let Member { state, .. } = *self.member_mut(*old)?;
                 if old == new {
-                    let needed = "it cannot take its own place: name the new node".into();
-                    return Err(Rejected::WrongState { node: *old, state, needed });
+                    let advice =
+                        "a node cannot replace itself: specify a different replacement node".into();
+                    return Err(Rejected::WrongState { node: *old, state, advice });
                 }
                 self.join(*new)?;
-                self.go(*old, if *dead { MemberState::Dead } else { MemberState::Leaving })?;
+                self.start_removal(
+                    *old,
+                    if *dead { MemberState::Dead } else { MemberState::Leaving },
+                )?;
             }
-            Wish::Reweight { node, weight: 0 } => {
+            TopologyChange::Reweight { node, weight: 0 } => {
                 return Err(Rejected::WeightZero { node: *node });
             }
-            Wish::Reweight { node, weight } => self.staying(*node)?.weight = *weight,
-            Wish::Rezone { node, zone } => {
-                check_zone(zone)?;
-                zone.clone_into(&mut self.staying(*node)?.zone);
+            TopologyChange::Reweight { node, weight } => {
+                self.staying_member_mut(*node)?.weight = *weight
             }
-            Wish::Replicas { replicas } => {
+            TopologyChange::Rezone { node, zone } => {
+                check_zone(zone)?;
+                zone.clone_into(&mut self.staying_member_mut(*node)?.zone);
+            }
+            TopologyChange::Replicas { replicas } => {
                 let eligible = u8::try_from(self.eligible().count()).unwrap_or(u8::MAX);
-                let (least, most) = (self.bucket_n, eligible.min(REPLICAS_MAX));
-                if !(least..=most).contains(replicas) {
-                    return Err(Rejected::Replicas { replicas: *replicas, least, most });
+                let (min, max) = (self.bucket_n, eligible.min(REPLICAS_MAX));
+                if !(min..=max).contains(replicas) {
+                    return Err(Rejected::Replicas { replicas: *replicas, min, max });
                 }
                 self.replicas = *replicas;
             }
-            Wish::Rebalance => {}
+            TopologyChange::Rebalance => {}
         }
         self.preference = Preference::new(self.partitions, self.eligible().map(|member| member.id));
         Ok(())
@@ -451,45 +476,45 @@ impl View {
     fn join(&mut self, node: NodeId) -> Result<(), Rejected> {
         let member = self.member_mut(node)?;
         if member.state != MemberState::Joining {
-            let needed = "only a node that has just registered joins".into();
-            return Err(Rejected::WrongState { node, state: member.state, needed });
+            let advice = "only a newly registered node can join".into();
+            return Err(Rejected::WrongState { node, state: member.state, advice });
         }
         member.state = MemberState::Active;
         Ok(())
     }
 
-    /// A member that means to stay.
-    fn staying(&mut self, node: NodeId) -> Result<&mut Member, Rejected> {
+    /// Returns a member for modification, unless it is leaving or dead.
+    fn staying_member_mut(&mut self, node: NodeId) -> Result<&mut Member, Rejected> {
         let member = self.member_mut(node)?;
         match member.state {
             MemberState::Joining | MemberState::Active => Ok(member),
             state @ (MemberState::Leaving | MemberState::Dead) => {
-                let needed = "it owns nothing much longer, so this changes nothing".into();
-                Err(Rejected::WrongState { node, state, needed })
+                let advice = "it is being removed, so this change would have no effect".into();
+                Err(Rejected::WrongState { node, state, advice })
             }
         }
     }
 
-    /// Sets out to go: by leaving, which it does once, or as a dead node. The dead stay dead; they
-    /// may be named again when the moves away from them were cancelled.
-    fn go(&mut self, node: NodeId, how: MemberState) -> Result<(), Rejected> {
-        let is_still = self.moves.is_empty() && self.wanted.is_empty();
+    /// Marks a member as leaving or dead. A dead member stays dead, but its removal may be
+    /// requested again after the moves away from it were cancelled.
+    fn start_removal(&mut self, node: NodeId, new_state: MemberState) -> Result<(), Rejected> {
+        let is_idle = self.moves.is_empty() && self.wanted.is_empty();
         let member = self.member_mut(node)?;
-        let (state, is_dead) = (member.state, how == MemberState::Dead);
-        let needed = match (state, is_dead) {
+        let (state, is_dead) = (member.state, new_state == MemberState::Dead);
+        let advice = match (state, is_dead) {
             (MemberState::Joining | MemberState::Active, _) | (MemberState::Leaving, true) => None,
-            (MemberState::Dead, true) if is_still => None,
+            (MemberState::Dead, true) if is_idle => None,
             (MemberState::Leaving, false) | (MemberState::Dead, true) => {
                 Some("wait until its partitions have moved (`atoll ring moves`)".to_owned())
             }
             (MemberState::Dead, false) => {
-                Some(format!("a dead node is removed (`atoll cluster leave --dead {node}`)"))
+                Some(format!("remove it with `atoll cluster leave --dead {node}`"))
             }
         };
-        if let Some(needed) = needed {
-            return Err(Rejected::WrongState { node, state, needed });
+        if let Some(advice) = advice {
+            return Err(Rejected::WrongState { node, state, advice });
         }
-        member.state = how;
+        member.state = new_state;
         let (left, replicas) = (self.eligible().count(), self.replicas);
         if left < usize::from(replicas) {
             return Err(Rejected::TooFewLeft { left, replicas });
@@ -500,12 +525,12 @@ impl View {
         Ok(())
     }
 
-    /// Partitions in which a dead node was to copy something stay where they are: it never would have
-    /// it. Where it leaves a seat, or keeps its own, the move goes on.
+    /// Cancels the active moves that copy data to a dead node, because they could never complete.
+    /// Moves in which the node gives up or keeps its replica slot continue.
     fn end_moves_to(&mut self, dead: NodeId) {
         let (epoch, owners) = (self.epoch, &self.owners);
         let last_changed = &mut self.last_changed;
-        self.moves.retain(|partition, Move { target }| {
+        self.moves.retain(|partition, PartitionMove { target }| {
             let index = partition.index();
             let copies = copies(&owners[index], target).into_iter().any(|(_, to)| to == dead);
             if copies {
@@ -515,46 +540,53 @@ impl View {
         });
     }
 
-    /// These moves, and no others, wait from now on.
-    fn want(&mut self, moves: &BTreeMap<Partition, Vec<NodeId>>) -> Result<(), Rejected> {
+    /// Validates `moves` and replaces the scheduled moves with them.
+    fn schedule_moves(&mut self, moves: &BTreeMap<Partition, Vec<NodeId>>) -> Result<(), Rejected> {
         for (partition, target) in moves {
             let bad = |reason: String| Rejected::BadMove { partition: *partition, reason };
             if !self.partitions.contains(*partition) {
-                return Err(bad("there is no such partition".into()));
+                return Err(bad("no such partition".into()));
             }
             if target.len() != usize::from(self.replicas) {
-                return Err(bad(format!("{} owners for {}", target.len(), self.replicas)));
+                return Err(bad(format!(
+                    "the move has {} target owners, expected {}",
+                    target.len(),
+                    self.replicas
+                )));
             }
             for (index, owner) in target.iter().enumerate() {
                 if !self.is_eligible(*owner) {
-                    return Err(bad(format!("{owner} cannot own it")));
+                    return Err(bad(format!("target owner {owner} is not an active member")));
                 }
                 if target[..index].contains(owner) {
-                    return Err(bad(format!("{owner} twice")));
+                    return Err(bad(format!("target owner {owner} is listed twice")));
                 }
             }
-            if self.settled(*partition) == target {
-                return Err(bad("it is there, or on its way there".into()));
+            if self.target_owners(*partition) == target {
+                return Err(bad("already assigned or moving to the target owners".into()));
             }
         }
         self.wanted.clone_from(moves);
         self.check_completeness()
     }
 
-    /// Whether all moves together lead where a view should be: as many owners as replicas, all of
-    /// them members that stay. Without this a plan file that lost some lines would leave a node
-    /// leaving for ever.
+    /// Checks that after all moves every partition has `replicas` owners, all of them active.
+    /// Otherwise an incomplete plan file could leave a node in the leaving state indefinitely.
     fn check_completeness(&self) -> Result<(), Rejected> {
         for partition in self.partitions.all() {
             let bad = |reason: String| Rejected::BadMove { partition, reason };
             let last = self.wanted.get(&partition);
-            let last = last.map_or_else(|| self.settled(partition), Vec::as_slice);
+            let last = last.map_or_else(|| self.target_owners(partition), Vec::as_slice);
             if last.len() != usize::from(self.replicas) {
                 let (owners, replicas) = (last.len(), self.replicas);
-                return Err(bad(format!("the plan leaves it {owners} owners for {replicas}")));
+                return Err(bad(format!(
+                    "the plan leaves it with {owners} owners, expected {replicas}"
+                )));
             }
             if let Some(owner) = last.iter().find(|owner| !self.is_eligible(**owner)) {
-                return Err(bad(format!("the plan leaves it to {owner}, which does not stay")));
+                return Err(bad(format!(
+                    "the plan leaves it on {owner}, which is not an active member"
+                )));
             }
         }
         Ok(())
@@ -567,11 +599,11 @@ impl View {
                 reason: reason.to_owned(),
             };
             if self.moves.contains_key(partition) {
-                return Err(bad("it is on its way already"));
+                return Err(bad("a move is already in progress"));
             }
             let target =
-                self.wanted.remove(partition).ok_or_else(|| bad("nobody wants it moved"))?;
-            self.moves.insert(*partition, Move { target });
+                self.wanted.remove(partition).ok_or_else(|| bad("no move is scheduled"))?;
+            self.moves.insert(*partition, PartitionMove { target });
             self.last_changed[partition.index()] = self.epoch;
         }
         Ok(())
@@ -585,9 +617,9 @@ impl View {
             };
             let index = partition.index();
             if !self.moves.contains_key(partition) || self.last_changed[index] != *session {
-                return Err(bad("this move is over"));
+                return Err(bad("the move is no longer in progress"));
             }
-            let Move { target } = self.moves.remove(partition).expect("it was looked at");
+            let PartitionMove { target } = self.moves.remove(partition).expect("checked above");
             self.owners[index] = target;
             self.last_changed[index] = self.epoch;
         }
@@ -614,39 +646,44 @@ impl View {
     fn retire(&mut self, node: NodeId) -> Result<(), Rejected> {
         let state = self.member_mut(node)?.state;
         if state == MemberState::Active {
-            let needed = format!("let it leave first (`atoll cluster leave {node}`)");
-            return Err(Rejected::WrongState { node, state, needed });
+            let advice = format!("decommission it first (`atoll cluster leave {node}`)");
+            return Err(Rejected::WrongState { node, state, advice });
         }
-        let shall_own = |at: &Partition| self.wanted.get(at).is_some_and(|row| row.contains(&node));
-        let owns = |at: &Partition| self.owners(*at).contains(node) || shall_own(at);
+        let will_own = |partition: &Partition| {
+            self.wanted.get(partition).is_some_and(|row| row.contains(&node))
+        };
+        let owns =
+            |partition: &Partition| self.owners(*partition).contains(node) || will_own(partition);
         let partitions = self.partitions.all().filter(owns).count();
         if partitions > 0 {
             return Err(Rejected::StillOwns { node, partitions });
         }
         if self.voters.contains(&node) {
-            return Err(Rejected::BadVoters { reason: format!("{node} still votes") });
+            return Err(Rejected::BadVoters { reason: format!("{node} is still a voter") });
         }
         let index = self.members.partition_point(|member| member.id < node);
         let Member { id, incarnation, .. } = self.members.remove(index);
-        self.removed.push(Removed { id, incarnation, epoch: self.epoch });
+        self.removed.push(RemovedMember { id, incarnation, epoch: self.epoch });
         Ok(())
     }
 
-    /// A new life. The dead have none: who is removed comes back as a new node.
+    /// Starts a new incarnation of a member. A dead member can only rejoin as a new node.
     ///
-    /// What it had promised as an owner it has forgotten. So its partitions change: whatever was planned before is stale.
-    fn reborn(&mut self, node: NodeId, wanted: u32) -> Result<(), Rejected> {
+    /// The member has lost its Paxos promises, so its partitions are marked as changed, which makes
+    /// requests planned in earlier epochs stale.
+    fn start_incarnation(&mut self, node: NodeId, requested: u32) -> Result<(), Rejected> {
         let member = self.member_mut(node)?;
         if member.state == MemberState::Dead {
-            let needed = "it comes back as a new node only (`atoll cluster token`)".into();
-            return Err(Rejected::WrongState { node, state: member.state, needed });
+            let advice = "it can only rejoin as a new node (`atoll cluster invite`)".into();
+            return Err(Rejected::WrongState { node, state: member.state, advice });
         }
         let now = member.incarnation;
-        if now.checked_add(1) != Some(wanted) {
-            return Err(Rejected::WrongIncarnation { node, now, wanted });
+        if now.checked_add(1) != Some(requested) {
+            return Err(Rejected::WrongIncarnation { node, current: now, requested });
         }
-        member.incarnation = wanted;
-        let owned = self.partitions.all().filter(|at| self.owners(*at).contains(node));
+        member.incarnation = requested;
+        let owned =
+            self.partitions.all().filter(|partition| self.owners(*partition).contains(node));
         for partition in owned.collect::<Vec<_>>() {
             self.last_changed[partition.index()] = self.epoch;
         }
@@ -656,10 +693,10 @@ impl View {
     fn set_voters(&mut self, voters: &[NodeId]) -> Result<(), Rejected> {
         let bad = |reason: String| Err(Rejected::BadVoters { reason });
         if voters.is_empty() || voters.len() > VOTERS_MAX {
-            return bad(format!("{} of them; 1 to {VOTERS_MAX} vote", voters.len()));
+            return bad(format!("got {} voters, expected 1 to {VOTERS_MAX}", voters.len()));
         }
         if !voters.is_sorted_by(|a, b| a < b) {
-            return bad("they are not in order".into());
+            return bad("the IDs are not in ascending order".into());
         }
         for voter in voters {
             match self.member(*voter).map(|member| member.state) {

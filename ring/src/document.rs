@@ -1,7 +1,7 @@
-//! A view as it comes from outside, and what makes it one.
+//! The serialized form of a view, and its validation.
 //!
-//! Nothing is a [`View`] that was not looked at here. Every command's result is looked at, too: a
-//! rule of the state machine that let something slip would stop the node and not spread.
+//! Every deserialized [`View`] is validated here. So is the result of every command, so that a bug
+//! in the state machine stops the node instead of spreading an invalid view.
 
 use std::collections::BTreeMap;
 
@@ -11,110 +11,113 @@ use crate::change::{INVITATIONS_MAX, VOTERS_MAX};
 use crate::placement::{self, MEMBERS_MAX, PlacementError, REPLICAS_MAX};
 use crate::token::PARTITIONS_MAX;
 use crate::{
-    ClusterId, Epoch, Invitation, Member, MemberState, Move, NodeId, Partition, Partitions,
-    Preference, Removed, View, bounded,
+    ClusterId, Epoch, Invitation, Member, MemberState, NodeId, Partition, PartitionMove,
+    Partitions, Preference, RemovedMember, View, bounded,
 };
 
-/// A view that cannot be. From [`View::create`] it is for the operator to mend; from a document it
-/// means that the document is damaged or its author is wrong, and it must not be used.
+/// The reason why a view is invalid. From [`View::create`], it indicates invalid operator input.
+/// From deserialization, it indicates corrupt or incorrect data that must not be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ViewError {
-    /// The members cannot hold so many replicas.
+    /// The members cannot hold the requested number of replicas.
     #[error(transparent)]
     Placement(#[from] PlacementError),
-    /// Epochs count from 1.
-    #[error("epoch 0: epochs count from 1")]
+    /// The epoch is 0.
+    #[error("invalid epoch 0: epochs start at 1")]
     EpochZero,
-    /// Fewer owners than copies of a key.
-    #[error("{replicas} replicas cannot hold the {bucket_n} copies of a bucket")]
+    /// The default bucket's N is 0 or exceeds the number of owners per partition.
+    #[error(
+        "the default bucket's N is {bucket_n}, but must be between 1 and the replica count \
+             {replicas}"
+    )]
     Copies {
-        /// Owners of each partition.
+        /// The number of owners per partition.
         replicas: u8,
-        /// Copies of each key in the default bucket.
+        /// The replication factor of the default bucket.
         bucket_n: u8,
     },
-    /// The members are not in the order of their ids.
-    #[error("members are not in the order of their ids at {id}")]
+    /// The members are not sorted by ID.
+    #[error("members are not sorted by ID at {id}")]
     MembersOutOfOrder {
-        /// The first one that is out of order.
+        /// The first member that is out of order.
         id: NodeId,
     },
-    /// A table has not one entry per partition.
-    #[error("{what} has {entries} entries for {partitions} partitions")]
+    /// A table does not have exactly one entry per partition.
+    #[error("{table} has {entries} entries for {partitions} partitions")]
     TableLength {
-        /// Which table.
-        what: &'static str,
-        /// What it has.
+        /// The name of the table.
+        table: &'static str,
+        /// The actual number of entries.
         entries: usize,
-        /// What it should have.
+        /// The expected number of entries.
         partitions: u32,
     },
-    /// A move of a partition that does not exist.
-    #[error("partition {partition} moves and does not exist")]
+    /// A move refers to a partition that does not exist.
+    #[error("a move refers to nonexistent partition {partition}")]
     NoSuchPartition {
-        /// Which one.
+        /// The partition.
         partition: Partition,
     },
     /// A partition with too many or too few owners.
     #[error("partition {partition} has {owners} owners instead of {replicas}")]
     OwnerCount {
-        /// Which one.
+        /// The partition.
         partition: Partition,
-        /// What it has.
+        /// The actual number of owners.
         owners: usize,
-        /// What it should have.
+        /// The expected number of owners.
         replicas: u8,
     },
-    /// An owner that is no member.
-    #[error("{owner} owns partition {partition} and is no member")]
+    /// An owner is not a member.
+    #[error("{owner} owns partition {partition} but is not a member")]
     OwnerUnknown {
-        /// Which partition.
+        /// The partition.
         partition: Partition,
-        /// The stranger.
+        /// The unknown owner.
         owner: NodeId,
     },
-    /// A node twice among the owners of one partition.
-    #[error("{owner} owns partition {partition} twice")]
+    /// A node is listed twice among the owners of one partition.
+    #[error("{owner} is listed twice as an owner of partition {partition}")]
     OwnerTwice {
-        /// Which partition.
+        /// The partition.
         partition: Partition,
-        /// Who.
+        /// The duplicate owner.
         owner: NodeId,
     },
-    /// A move that leads to where the partition is.
-    #[error("partition {partition} moves to the owners it has")]
+    /// The target owners of a move equal the current owners.
+    #[error("partition {partition} moves to its current owners")]
     MoveToItself {
-        /// Which one.
+        /// The partition.
         partition: Partition,
     },
-    /// An id that more than one member, former member or invitation has.
-    #[error("{id} was given twice")]
+    /// An ID occurs more than once among the members, removed members and invitations.
+    #[error("node ID {id} is assigned twice")]
     IdTwice {
-        /// Which.
+        /// The duplicate ID.
         id: NodeId,
     },
-    /// Voters that are no members, or not in order.
-    #[error("{voter} votes and is no member, or out of order")]
+    /// A voter is not a member, or the voters are not sorted.
+    #[error("voter {voter} is not a member or is out of order")]
     Voter {
-        /// The first such one.
+        /// The first invalid voter.
         voter: NodeId,
     },
-    /// A change later than the view.
+    /// A partition's last change is later than the epoch of the view.
     #[error("partition {partition} last changed in epoch {changed}, after epoch {epoch}")]
     ChangedLater {
-        /// Which one.
+        /// The partition.
         partition: Partition,
-        /// When it says it changed.
+        /// The recorded epoch of its last change.
         changed: Epoch,
         /// The view's own epoch.
         epoch: Epoch,
     },
 }
 
-/// A view as it is read from outside, before anything has been checked.
+/// A deserialized view that has not been validated yet.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "View")]
-pub(crate) struct Document {
+pub(crate) struct ViewDocument {
     pub(crate) cluster: ClusterId,
     pub(crate) epoch: Epoch,
     pub(crate) partitions: Partitions,
@@ -123,7 +126,7 @@ pub(crate) struct Document {
     #[serde(deserialize_with = "bounded::list::<_, _, MEMBERS_MAX>")]
     pub(crate) members: Vec<Member>,
     #[serde(deserialize_with = "bounded::list::<_, _, REMOVED_MAX>")]
-    pub(crate) removed: Vec<Removed>,
+    pub(crate) removed: Vec<RemovedMember>,
     #[serde(deserialize_with = "bounded::list::<_, _, INVITATIONS_MAX>")]
     pub(crate) invitations: Vec<Invitation>,
     #[serde(deserialize_with = "bounded::list::<_, _, VOTERS_MAX>")]
@@ -133,22 +136,22 @@ pub(crate) struct Document {
     #[serde(deserialize_with = "bounded::list::<_, _, ENTRIES_MAX>")]
     pub(crate) last_changed: Vec<Epoch>,
     #[serde(deserialize_with = "bounded::moves")]
-    pub(crate) moves: BTreeMap<Partition, Move>,
+    pub(crate) moves: BTreeMap<Partition, PartitionMove>,
     #[serde(deserialize_with = "bounded::wanted")]
     pub(crate) wanted: BTreeMap<Partition, Vec<NodeId>>,
 }
 
-/// Members of former times that a view remembers at most.
+/// The maximum number of removed members that a view records.
 pub(crate) const REMOVED_MAX: usize = 1 << 16;
 
-/// Entries of a table with one per partition.
+/// The maximum length of a table with one entry per partition.
 const ENTRIES_MAX: usize = PARTITIONS_MAX as usize;
 
-impl TryFrom<Document> for View {
+impl TryFrom<ViewDocument> for View {
     type Error = ViewError;
 
-    fn try_from(document: Document) -> Result<Self, ViewError> {
-        let Document {
+    fn try_from(document: ViewDocument) -> Result<Self, ViewError> {
+        let ViewDocument {
             cluster,
             epoch,
             partitions,
@@ -187,9 +190,9 @@ impl TryFrom<Document> for View {
 }
 
 impl View {
-    /// Its content, as people read it.
-    pub(crate) fn document(&self) -> Document {
-        Document {
+    /// Returns the serializable form of the view.
+    pub(crate) fn document(&self) -> ViewDocument {
+        ViewDocument {
             cluster: self.cluster,
             epoch: self.epoch,
             partitions: self.partitions,
@@ -206,7 +209,7 @@ impl View {
         }
     }
 
-    /// Whether it is as every view is.
+    /// Checks all invariants of the view.
     pub(crate) fn check(&self) -> Result<(), ViewError> {
         if self.epoch == Epoch(0) {
             return Err(ViewError::EpochZero);
@@ -233,7 +236,7 @@ impl View {
                 return Err(ViewError::ChangedLater { partition, changed, epoch: self.epoch });
             }
         }
-        for (&partition, Move { target }) in &self.moves {
+        for (&partition, PartitionMove { target }) in &self.moves {
             if !self.partitions.contains(partition) {
                 return Err(ViewError::NoSuchPartition { partition });
             }
@@ -247,18 +250,18 @@ impl View {
                 return Err(ViewError::NoSuchPartition { partition });
             }
             self.check_owners(partition, target)?;
-            if target == self.settled(partition) {
+            if target == self.target_owners(partition) {
                 return Err(ViewError::MoveToItself { partition });
             }
         }
         Ok(())
     }
 
-    /// An id belongs to one node, for ever.
+    /// Checks that node IDs are unique and that the voters are members in ascending order.
     fn check_ids(&self) -> Result<(), ViewError> {
         let members = self.members.iter().map(|member| member.id);
-        let removed = self.removed.iter().map(|gone| gone.id);
-        let invited = self.invitations.iter().map(|open| open.node);
+        let removed = self.removed.iter().map(|removed_node| removed_node.id);
+        let invited = self.invitations.iter().map(|pending| pending.node);
         let mut ids: Vec<NodeId> = members.chain(removed).chain(invited).collect();
         ids.sort_unstable();
         if let Some(pair) = ids.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -273,12 +276,12 @@ impl View {
         Ok(())
     }
 
-    fn check_length(&self, what: &'static str, entries: usize) -> Result<(), ViewError> {
+    fn check_length(&self, table: &'static str, entries: usize) -> Result<(), ViewError> {
         let partitions = self.partitions.count();
         if entries == partitions as usize {
             Ok(())
         } else {
-            Err(ViewError::TableLength { what, entries, partitions })
+            Err(ViewError::TableLength { table, entries, partitions })
         }
     }
 

@@ -1,6 +1,6 @@
 //! The binary form of a view, used on the wire, in a node's store and in snapshots of the log.
 //!
-//! It is one byte with the format number, followed by the view's [`Document`] in postcard.
+//! It is one byte with the format number, followed by the view's [`ViewDocument`] in postcard.
 //! `last_changed` holds ages (the view's epoch minus the value), which are shorter. A view of 1,000
 //! nodes and 32,768 partitions with three owners each takes about 330 KB.
 //!
@@ -10,7 +10,7 @@ use serde::de::{Deserialize, Deserializer, Error as _, Visitor};
 use serde::{Serialize, Serializer};
 
 use crate::View;
-use crate::document::{Document, ViewError};
+use crate::document::{ViewDocument, ViewError};
 
 /// The first byte of an encoded view.
 const FORMAT: u8 = 2;
@@ -28,14 +28,14 @@ impl View {
     ///
     /// # Errors
     /// The bytes have another format, are malformed or not canonical, or the view is invalid.
-    pub fn decode(bytes: &[u8]) -> Result<View, DecodeError> {
+    pub fn decode(bytes: &[u8]) -> Result<View, RingDecodeError> {
         let body = strip_format(bytes, FORMAT)?;
-        let mut document: Document =
-            postcard::from_bytes(body).map_err(|_| DecodeError::Damaged)?;
+        let mut document: ViewDocument =
+            postcard::from_bytes(body).map_err(|_| RingDecodeError::Damaged)?;
         // Postcard accepts padded integers, unsorted maps and trailing bytes.
         let canonical = postcard::to_extend(&document, Vec::with_capacity(body.len()));
         if !canonical.is_ok_and(|canonical| canonical == body) {
-            return Err(DecodeError::Damaged);
+            return Err(RingDecodeError::Damaged);
         }
         swap_epochs_and_ages(&mut document);
         Ok(View::try_from(document)?)
@@ -44,24 +44,24 @@ impl View {
 
 /// Converts `last_changed` from epochs to ages or back. An age greater than the view's epoch wraps
 /// around to a future epoch, which validation rejects.
-fn swap_epochs_and_ages(document: &mut Document) {
+fn swap_epochs_and_ages(document: &mut ViewDocument) {
     for changed in &mut document.last_changed {
         changed.0 = document.epoch.0.wrapping_sub(changed.0);
     }
 }
 
 /// Checks the format number in the first byte and returns the remaining bytes.
-pub(crate) fn strip_format(bytes: &[u8], supported: u8) -> Result<&[u8], DecodeError> {
+pub(crate) fn strip_format(bytes: &[u8], supported: u8) -> Result<&[u8], RingDecodeError> {
     match bytes.split_first() {
         Some((&format, body)) if format == supported => Ok(body),
-        Some((&format, _)) => Err(DecodeError::Format { format }),
-        None => Err(DecodeError::Damaged),
+        Some((&format, _)) => Err(RingDecodeError::Format { format }),
+        None => Err(RingDecodeError::Damaged),
     }
 }
 
 /// The reason why bytes could not be decoded as a view or as a list of moves.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
+pub enum RingDecodeError {
     /// The format is not the one that this version reads.
     #[error("unsupported format {format}: the data was written by another version of Atoll")]
     Format {
@@ -69,14 +69,14 @@ pub enum DecodeError {
         format: u8,
     },
     /// The bytes are truncated, too long or not canonical, or a number is out of range.
-    #[error("the bytes are damaged")]
+    #[error("the encoded data is corrupt")]
     Damaged,
     /// The bytes are well-formed, but the view is invalid.
     #[error(transparent)]
     View(#[from] ViewError),
 }
 
-/// As a document where people read, in few bytes elsewhere.
+/// Serializes as a document in human-readable formats and as compact bytes otherwise.
 impl Serialize for View {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
@@ -90,20 +90,20 @@ impl Serialize for View {
 impl<'de> Deserialize<'de> for View {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if deserializer.is_human_readable() {
-            View::try_from(Document::deserialize(deserializer)?).map_err(D::Error::custom)
+            View::try_from(ViewDocument::deserialize(deserializer)?).map_err(D::Error::custom)
         } else {
-            deserializer.deserialize_bytes(Encoded)
+            deserializer.deserialize_bytes(ViewVisitor)
         }
     }
 }
 
-struct Encoded;
+struct ViewVisitor;
 
-impl Visitor<'_> for Encoded {
+impl Visitor<'_> for ViewVisitor {
     type Value = View;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the bytes of a view")
+        write!(f, "an encoded view")
     }
 
     fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<View, E> {

@@ -1,16 +1,19 @@
-//! Who owns a key: tokens, partitions, views, placement, quorums. Pure.
+//! Key ownership: tokens, partitions, views, placement and quorums. This crate performs no I/O.
 //!
-//! A key hashes to a [`Token`], the token's top bits name a [`Partition`], and the [`View`] of the
-//! current [`Epoch`] lists the nodes that own it. Read in this order: [`token`](Token) and
-//! [`member`](Member) are the words, `view` is what the cluster agrees on, `placement` computes it
-//! (with `preference`, the hash ring), `quorum` says how many answers a request needs, `tally`
-//! counts them, and `tolerance` says what that stands for and how many nodes may fail. How a view becomes the next one is `change`, with all refusals in `rejected`; `plan`
-//! says what a change would move, `voters` who should vote on it, and `update` how others learn of
-//! it. `document` and `encoding` are a view's two outward forms, `targets` the short one of moves.
+//! A key hashes to a [`Token`], the top bits of the token select a [`Partition`], and the [`View`]
+//! of the current [`Epoch`] lists the nodes that own the partition.
 //!
-//! Nothing here reads a clock, draws a random number or waits: the same arguments give the same
-//! answer on every machine, which is what lets every node apply a membership change by itself and
-//! arrive at the same table.
+//! - [`token`](Token) and [`member`](Member) define the basic types.
+//! - `view` is the state that the cluster agrees on. `document` and `encoding` serialize it.
+//! - `placement` computes the owner table, using the hash ring in `preference`.
+//! - `quorum` validates consistency levels, `tally` counts responses, and `tolerance` derives the
+//!   resulting guarantees and the number of tolerated failures.
+//! - `change` is the membership state machine, and `rejected` lists its errors.
+//! - `plan` computes the partition moves of a topology change, and `targets` encodes them.
+//! - `voters` selects the Raft voters, and `update` brings an outdated view up to date.
+//!
+//! All functions are deterministic and use no clock or random numbers. Every node can therefore
+//! apply a membership change independently and obtain the same owner table.
 
 mod bounded;
 mod change;
@@ -31,18 +34,22 @@ mod view;
 mod voters;
 
 pub use bounded::list as bounded_list;
-pub use change::{Command, Entry, INVITATIONS_MAX, VOTERS_MAX, Wish, ZONE_BYTES_MAX};
+pub use change::{
+    INVITATIONS_MAX, MembershipCommand, MembershipEntry, TopologyChange, VOTERS_MAX, ZONE_BYTES_MAX,
+};
 pub use document::ViewError;
-pub use encoding::DecodeError;
+pub use encoding::RingDecodeError;
 pub use member::{ClusterId, Epoch, IdError, Member, MemberState, NodeId};
 pub use placement::{MEMBERS_MAX, Placement, PlacementError, PlacementWarning, REPLICAS_MAX};
-pub use plan::{Balance, MoveLimits, NodeShare, Plan, copies, leaving, next_moves, seats};
+pub use plan::{
+    Balance, MoveLimits, NodeShare, RebalancePlan, changed_slots, copies, leaving, next_moves,
+};
 pub use preference::Preference;
-pub use quorum::{Level, LevelError, Quorum, QuorumError, QuorumRequest};
+pub use quorum::{ConsistencyLevel, LevelError, Quorum, QuorumError, QuorumRequest};
 pub use rejected::Rejected;
-pub use tally::{Needs, Outcome, Tally, Vote};
+pub use tally::{QuorumOutcome, QuorumRequirements, QuorumTally, ReplicaVote};
 pub use token::{Partition, Partitions, PartitionsError, Token};
-pub use tolerance::{Because, Consistency, Loss, Tolerance, when_enough};
-pub use update::{FollowError, Update};
-pub use view::{Invitation, Move, OwnerSet, Owners, Removed, View};
+pub use tolerance::{Consistency, EventualReason, LossTolerance, Tolerance, quorum_time};
+pub use update::{FollowError, ViewUpdate};
+pub use view::{Invitation, OwnerSet, PartitionMove, PartitionOwners, RemovedMember, View};
 pub use voters::voters;

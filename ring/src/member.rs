@@ -1,4 +1,4 @@
-//! Who takes part: nodes, the cluster they form, and the epochs they count.
+//! Cluster members, node and cluster IDs, and epochs.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,23 +7,22 @@ use std::str::FromStr;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A node of the cluster as the view knows it.
+/// A node as recorded in the view.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Member {
-    /// Its name. Never given to another node, also after this one has left.
+    /// The node ID. It is never reused, even after the node has left.
     pub id: NodeId,
-    /// Which life of the node this is. Together with the id it makes the actor of its dots.
+    /// The incarnation number. Together with the ID it forms the actor of the node's dots.
     pub incarnation: u32,
-    /// Where the others reach it.
+    /// The address at which peers reach the node.
     #[serde(with = "address_text")]
     pub address: SocketAddr,
-    /// What fails together: a rack, a room, a region. The owners of a partition are spread over
-    /// zones; a cluster that does not care gives all its nodes the same zone.
+    /// The failure domain, such as a rack, data center or region. The owners of a partition are
+    /// spread over zones. To disable this, give all nodes the same zone.
     pub zone: String,
-    /// Its share of the data relative to the others. At least 1; a node that shall own nothing
-    /// leaves.
+    /// The node's share of the data relative to the other nodes. At least 1.
     pub weight: u32,
-    /// How far it takes part.
+    /// The membership state.
     pub state: MemberState,
 }
 
@@ -34,26 +33,31 @@ mod address_text {
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(address: &SocketAddr, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(address)
+    pub(super) fn serialize<S: Serializer>(
+        address: &SocketAddr,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(address)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAddr, D::Error> {
-        String::deserialize(from)?.parse().map_err(D::Error::custom)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<SocketAddr, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
 }
 
-/// How far a member takes part.
+/// The lifecycle state of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// It has registered and may own nothing yet.
+    /// Registered, but not yet allowed to own partitions.
     Joining,
-    /// It owns partitions and answers for them.
+    /// Owns partitions and serves requests for them.
     Active,
-    /// It gives away what it owns, and is removed when that is done.
+    /// Is handing off its partitions and will be removed afterwards.
     Leaving,
-    /// It does not come back; others take what it owned, and then it is removed.
+    /// Has failed permanently and will be removed once its partitions are reassigned.
     Dead,
 }
 
@@ -68,7 +72,7 @@ impl fmt::Display for MemberState {
     }
 }
 
-/// The name of a node within its cluster: `n1`, `n2` and so on.
+/// The ID of a node within its cluster: `n1`, `n2` and so on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u32);
 
@@ -81,22 +85,23 @@ impl fmt::Display for NodeId {
 impl FromStr for NodeId {
     type Err = IdError;
 
-    /// Reads `n7`, or just `7`.
+    /// Parses `n7` or `7`.
     fn from_str(text: &str) -> Result<Self, IdError> {
         let digits = text.strip_prefix('n').unwrap_or(text);
-        // `u32::from_str` would take a sign.
-        let plain = digits.bytes().all(|byte| byte.is_ascii_digit());
+        // `u32::from_str` would accept a sign.
+        let is_valid = digits.bytes().all(|byte| byte.is_ascii_digit());
         match digits.parse() {
-            Ok(number) if plain => Ok(NodeId(number)),
+            Ok(number) if is_valid => Ok(NodeId(number)),
             Ok(_) | Err(_) => Err(IdError::Node { text: text.to_owned() }),
         }
     }
 }
 
-/// Which cluster: 16 bytes drawn when it is created. Nodes of another cluster are refused at the
-/// door.
+/// The ID of a cluster: 16 random bytes chosen at creation. Connections from nodes of another
+/// cluster are rejected.
 ///
-/// Shown as 32 lower-case hex digits, also in documents people read; 16 plain bytes elsewhere.
+/// Displayed and serialized as 32 lowercase hex digits in human-readable formats, and as 16 raw
+/// bytes otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub [u8; 16]);
 
@@ -109,11 +114,11 @@ impl fmt::Display for ClusterId {
 impl FromStr for ClusterId {
     type Err = IdError;
 
-    /// Reads 32 hex digits; upper case is accepted and comes back as lower case.
+    /// Parses 32 hex digits in either case.
     fn from_str(text: &str) -> Result<Self, IdError> {
-        let plain = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_valid = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         match u128::from_str_radix(text, 16) {
-            Ok(number) if plain => Ok(ClusterId(number.to_be_bytes())),
+            Ok(number) if is_valid => Ok(ClusterId(number.to_be_bytes())),
             Ok(_) | Err(_) => Err(IdError::Cluster { text: text.to_owned() }),
         }
     }
@@ -139,7 +144,7 @@ impl<'de> Deserialize<'de> for ClusterId {
     }
 }
 
-/// Which view: counted from 1, one up with every change of it.
+/// The version number of a view. It starts at 1 and increases by 1 with every change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
@@ -149,19 +154,19 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// A text that should name a node or a cluster does not. The caller mends the text.
+/// An error from parsing a node ID or cluster ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
-    /// Not a node's name.
-    #[error("{text:?} is no node: write n1, n2 and so on")]
+    /// The input is not a node ID.
+    #[error("invalid node ID {text:?}: expected n1, n2 and so on")]
     Node {
-        /// What was read.
+        /// The rejected input.
         text: String,
     },
-    /// Not a cluster's id.
-    #[error("{text:?} is no cluster id: it has 32 hex digits")]
+    /// The input is not a cluster ID.
+    #[error("invalid cluster ID {text:?}: expected 32 hex digits")]
     Cluster {
-        /// What was read.
+        /// The rejected input.
         text: String,
     },
 }

@@ -1,22 +1,19 @@
-//! Who owns which partition: the planner.
+//! The placement planner, which assigns partitions to owners.
 //!
-//! A plan is made in four steps, each with a file of its own:
+//! Planning has four steps, each in its own module:
 //!
-//! 1. `spread`: how many owners of one partition each zone may hold. With at least as many zones as
-//!    replicas that is one at most; with fewer it is as even as the zones' sizes allow.
-//! 2. `quota`: how many partition replicas each node shall hold: in proportion to the weights,
-//!    within what the zones allow, to the last one.
-//! 3. `assign`: which partitions those are. What can stay stays; the rest is handed out so that
-//!    every quota is met exactly. The quotas respect the zones' limits, so an exact assignment
-//!    always exists.
-//! 4. `order`: in which order a partition's owners stand. A fresh placement follows the hash ring
-//!    and evens out who comes first; later on a successor takes its predecessor's place.
+//! 1. `spread` limits the owners of one partition per zone: at most one if there are enough zones.
+//! 2. `quota` computes each node's exact replica count, by weight and within the zone limits.
+//! 3. `assign` picks partitions to meet the quotas exactly, keeping existing owners where possible.
+//! 4. `order` orders each partition's owners and balances how often each node is the first owner.
 //!
-//! And `advice` says what the operator should know: how many partitions to choose, and what zones
-//! and weights make impossible.
+//! The quotas respect the zone limits, so an exact assignment always exists. An initial placement
+//! orders owners by the hash ring; later, a new owner takes the slot of the owner it replaces.
+//! `advice` recommends a partition count and warns when zones or weights prevent a balanced
+//! placement.
 //!
-//! Integers only, and every tie is decided by the ring or by the node's id: two nodes that plan the
-//! same change get the same table.
+//! The planner uses only integers and breaks ties by ring position or node ID, so all nodes that
+//! plan the same change obtain the same table.
 
 mod advice;
 mod assign;
@@ -28,107 +25,107 @@ use crate::preference::Distances;
 use crate::{Member, NodeId, Partition, Partitions, Preference};
 pub use advice::PlacementWarning;
 use assign::Assignment;
-use spread::Spread;
+use spread::ZoneLimits;
 
-/// Who owns which partition, and what the operator should know about it.
+/// The result of placement planning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
-    /// The owners of each partition, in their order.
+    /// The ordered owners of each partition.
     pub table: Vec<Vec<NodeId>>,
-    /// Who stands in for whom.
+    /// The hash ring that determines the order of fallbacks.
     pub preference: Preference,
-    /// What the operator should know before this becomes the placement.
+    /// Warnings to show the operator before the placement is applied.
     pub warnings: Vec<PlacementWarning>,
 }
 
 impl Placement {
-    /// Plans the owners of all partitions, moving as little as it can from the `previous` table.
+    /// Plans the owners of all partitions with the fewest moves from the `previous` table.
     ///
-    /// The order of `members` does not matter. The previous table may name nodes that are members
-    /// no longer; their replicas are handed to others.
+    /// The order of `members` does not matter. The previous table may contain former members; their
+    /// replicas are reassigned.
     pub fn plan(
         members: &[Member],
         partitions: Partitions,
         replicas: u8,
         previous: Option<&[Vec<NodeId>]>,
     ) -> Result<Placement, PlacementError> {
-        let task = Task::new(members, partitions, replicas, previous)?;
-        let quotas = quota::quotas(&task, &task.spread, task.held_before());
+        let task = PlacementProblem::new(members, partitions, replicas, previous)?;
+        let quotas = quota::quotas(&task, &task.spread, task.previous_counts());
         let owners = Assignment::new(&task, &quotas).complete();
-        let table = order::places(&task, owners);
+        let table = order::order_owners(&task, owners);
         Ok(Placement {
-            table: table.iter().map(|owners| task.named(owners)).collect(),
+            table: table.iter().map(|owners| task.node_ids(owners)).collect(),
             warnings: task.warnings(&quotas),
             preference: task.preference,
         })
     }
 }
 
-/// What [`Placement::plan`] would warn of, without the plan.
+/// Returns the warnings of [`Placement::plan`] without computing the assignment.
 pub(crate) fn warnings(
     members: &[Member],
     partitions: Partitions,
     replicas: u8,
     table: &[Vec<NodeId>],
 ) -> Result<Vec<PlacementWarning>, PlacementError> {
-    let task = Task::new(members, partitions, replicas, Some(table))?;
-    Ok(task.warnings(&quota::quotas(&task, &task.spread, task.held_before())))
+    let task = PlacementProblem::new(members, partitions, replicas, Some(table))?;
+    Ok(task.warnings(&quota::quotas(&task, &task.spread, task.previous_counts())))
 }
 
-/// The most replicas a cluster may keep of each partition. More would cost every write an ack per
-/// replica and gain nothing: at 16 the disks are no longer what fails.
+/// The maximum number of replicas per partition. More replicas would add acks to every write
+/// without improving durability, because at 16 disk failure is no longer the main risk.
 pub const REPLICAS_MAX: u8 = 16;
 
-/// Most members of a cluster. Everybody connects to everybody, and every member is 64 points on the
-/// ring that each reader of a view works out.
+/// The maximum number of members. Nodes form a full mesh, and each member adds 64 ring points that
+/// must be computed whenever a view is decoded.
 pub const MEMBERS_MAX: usize = 4096;
 
-/// No placement exists. The operator changes the members or the number of replicas.
+/// The reason why no placement exists for the given members and replica count.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
-    /// Replicas out of range.
-    #[error("{replicas} replicas: the number must be from 1 to {REPLICAS_MAX}")]
+    /// The replica count is out of range.
+    #[error("invalid replica count {replicas}: must be from 1 to {REPLICAS_MAX}")]
     ReplicasOutOfRange {
-        /// What was asked for.
+        /// The requested replica count.
         replicas: u8,
     },
-    /// The owners of a partition are distinct nodes, and there are too few.
-    #[error("{replicas} replicas need as many members, and there are {members}")]
+    /// There are fewer members than replicas, and the owners of a partition must be distinct.
+    #[error("{replicas} replicas require at least as many members, but the cluster has {members}")]
     MoreReplicasThanMembers {
-        /// What was asked for.
+        /// The requested replica count.
         replicas: u8,
-        /// Members there are.
+        /// The number of members.
         members: usize,
     },
     /// Too many members.
     #[error("{members} members: a cluster has at most {MEMBERS_MAX}")]
     TooManyMembers {
-        /// Members there are.
+        /// The number of members.
         members: usize,
     },
-    /// Two members with one id.
-    #[error("{id} is a member twice")]
+    /// Two members have the same ID.
+    #[error("member {id} is listed twice")]
     MemberTwice {
-        /// Which one.
+        /// The duplicate ID.
         id: NodeId,
     },
-    /// A member that could own nothing.
-    #[error("{id} has weight 0: a member that shall own nothing leaves")]
+    /// A member has weight 0.
+    #[error("{id} has weight 0: use a weight of at least 1, or remove the node")]
     WeightZero {
-        /// Which one.
+        /// The member.
         id: NodeId,
     },
     /// The previous table belongs to a cluster with another number of partitions.
     #[error("the previous table has {entries} entries for {partitions} partitions")]
     PreviousTable {
-        /// Entries it has.
+        /// The number of entries in the table.
         entries: usize,
-        /// Partitions there are.
+        /// The number of partitions.
         partitions: u32,
     },
 }
 
-/// Refuses members that cannot hold this many replicas.
+/// Checks that the members are valid and can hold `replicas` replicas.
 pub(crate) fn check_members(members: &[Member], replicas: u8) -> Result<(), PlacementError> {
     if replicas == 0 || replicas > REPLICAS_MAX {
         return Err(PlacementError::ReplicasOutOfRange { replicas });
@@ -150,41 +147,41 @@ pub(crate) fn check_members(members: &[Member], replicas: u8) -> Result<(), Plac
     }
 }
 
-/// What is to be planned.
+/// The input of the planner.
 ///
-/// From here on a node is its index among the members by id, a partition its index in the table, a
-/// zone its index among the zones by name.
-struct Task {
-    /// By id, ascending.
+/// Within the planner, nodes, partitions and zones are indices: into the members sorted by ID, the
+/// owner table, and the zones sorted by name.
+struct PlacementProblem {
+    /// Sorted by ID.
     members: Vec<Member>,
     partitions: Partitions,
     replicas: usize,
-    spread: Spread,
+    spread: ZoneLimits,
     preference: Preference,
     distances: Distances,
-    /// The weights of all members together.
+    /// The sum of all weights.
     weights: u64,
-    /// Per partition and place, who stood there before and is still a member. All `None` where
-    /// nothing was before.
-    before: Vec<Vec<Option<usize>>>,
+    /// The previous owner of each slot of each partition, or `None` if the slot was empty or its
+    /// owner is no longer a member.
+    previous_slots: Vec<Vec<Option<usize>>>,
 }
 
-impl Task {
+impl PlacementProblem {
     fn new(
         members: &[Member],
         partitions: Partitions,
         replicas: u8,
         previous: Option<&[Vec<NodeId>]>,
-    ) -> Result<Task, PlacementError> {
+    ) -> Result<PlacementProblem, PlacementError> {
         check_members(members, replicas)?;
         let count = partitions.count() as usize;
         let replicas = usize::from(replicas);
         let mut members = members.to_vec();
         members.sort_by_key(|member| member.id);
-        let before = match previous {
+        let previous_slots = match previous {
             None => vec![vec![None; replicas]; count],
             Some(table) if table.len() == count => {
-                table.iter().map(|owners| still_members(&members, owners)).collect()
+                table.iter().map(|owners| remaining_owners(&members, owners)).collect()
             }
             Some(table) => {
                 let partitions = partitions.count();
@@ -193,15 +190,15 @@ impl Task {
         };
         let zones: Vec<&str> = members.iter().map(|member| member.zone.as_str()).collect();
         let preference = Preference::new(partitions, members.iter().map(|member| member.id));
-        Ok(Task {
-            spread: Spread::new(&zones, replicas),
+        Ok(PlacementProblem {
+            spread: ZoneLimits::new(&zones, replicas),
             distances: preference.distances(),
             preference,
             weights: members.iter().map(|member| u64::from(member.weight)).sum(),
             members,
             partitions,
             replicas,
-            before,
+            previous_slots,
         })
     }
 
@@ -209,54 +206,54 @@ impl Task {
         0..self.members.len()
     }
 
-    /// How many partitions there are.
+    /// Returns the number of partitions.
     fn count(&self) -> usize {
-        self.before.len()
+        self.previous_slots.len()
     }
 
     fn weight(&self, node: usize) -> u64 {
         u64::from(self.members[node].weight)
     }
 
-    /// How many replicas each node holds before.
-    fn held_before(&self) -> Vec<usize> {
-        let mut held = vec![0; self.members.len()];
-        for node in self.before.iter().flatten().flatten() {
-            held[*node] += 1;
+    /// Returns the number of replicas per node in the previous placement.
+    fn previous_counts(&self) -> Vec<usize> {
+        let mut counts = vec![0; self.members.len()];
+        for node in self.previous_slots.iter().flatten().flatten() {
+            counts[*node] += 1;
         }
-        held
+        counts
     }
 
-    /// All nodes in ring order from this partition on.
+    /// Returns all nodes in ring order, starting at this partition.
     fn ring_order(&self, partition: usize) -> impl Iterator<Item = usize> + '_ {
-        self.preference.walk(at(partition))
+        self.preference.walk(partition_at(partition))
     }
 
-    /// How far up the ring from this partition the node stands.
+    /// Returns the clockwise ring distance from the partition to the node.
     fn distance(&self, partition: usize, node: usize) -> u64 {
-        self.distances.between(at(partition), node)
+        self.distances.between(partition_at(partition), node)
     }
 
-    /// All partitions, the nearest to the node first.
+    /// Returns all partitions by increasing distance to the node.
     fn nearest(&self, node: usize) -> impl Iterator<Item = usize> + '_ {
         self.distances.nearest(node).map(Partition::index)
     }
 
-    fn named(&self, owners: &[usize]) -> Vec<NodeId> {
+    fn node_ids(&self, owners: &[usize]) -> Vec<NodeId> {
         owners.iter().map(|owner| self.members[*owner].id).collect()
     }
 }
 
-fn at(index: usize) -> Partition {
-    Partition(u16::try_from(index).expect("an index into the table"))
+fn partition_at(index: usize) -> Partition {
+    Partition(u16::try_from(index).expect("a partition index fits in u16"))
 }
 
-/// The owners that are members still, each in its place and no one twice.
-fn still_members(members: &[Member], owners: &[NodeId]) -> Vec<Option<usize>> {
-    let mut places: Vec<Option<usize>> = Vec::with_capacity(owners.len());
+/// Maps owners to member indices, with `None` for former members and duplicates.
+fn remaining_owners(members: &[Member], owners: &[NodeId]) -> Vec<Option<usize>> {
+    let mut slots: Vec<Option<usize>> = Vec::with_capacity(owners.len());
     for owner in owners {
         let node = members.binary_search_by_key(owner, |member| member.id).ok();
-        places.push(node.filter(|_| !places.contains(&node)));
+        slots.push(node.filter(|_| !slots.contains(&node)));
     }
-    places
+    slots
 }

@@ -1,22 +1,22 @@
-//! The order in which nodes stand in for each other: one hash ring per epoch.
+//! The hash ring of an epoch, which defines the order of fallbacks.
 //!
-//! Every node has [`POINTS_PER_NODE`] points on the ring. From a partition's first token we walk
-//! upwards and note each node when we first meet one of its points:
+//! Every node has [`POINTS_PER_NODE`] points on the ring. The preference order of a partition lists
+//! the nodes by their first point after the partition's first token:
 //!
 //! ```text
 //!   token 0 ──n3───n1──┊──n3──n2──n3──────n1──▶ wraps around
 //!                      └ the partition starts here: n3, n2, n1
 //! ```
 //!
-//! That order decides ties in the placement, the order of a fresh partition's owners, and who is
-//! asked next when owners are out of reach. It does not decide who owns what: a ring alone leaves
-//! some nodes with a third more than others.
+//! This order breaks ties in placement, orders the owners of a new partition, and selects fallbacks
+//! when owners are unreachable. It does not determine ownership, because a plain hash ring gives
+//! some nodes a third more data than others.
 //!
-//! The ring itself is `hashring` with a hasher of ours. Its own hasher takes bytes from
-//! `derive(Hash)`, which differ between machines, and its `get_with_replicas` copies the whole ring
-//! and repeats nodes; so we go round once with `get` when the epoch begins and keep the points. A
-//! walk then costs some hundred nanoseconds for ten nodes and needs no memory of its own (a table
-//! of all walks would need 64 MB for 1000 nodes and 16,384 partitions).
+//! The ring uses the `hashring` crate with a custom hasher, because the default hashes
+//! machine-dependent bytes from `derive(Hash)`. Its `get_with_replicas` copies the whole ring and
+//! repeats nodes, so the points are extracted once per epoch with `get`. A walk then takes a few
+//! hundred nanoseconds for ten nodes and needs no precomputed table, which would take 64 MB for
+//! 1000 nodes and 16,384 partitions.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -26,18 +26,18 @@ use hashring::HashRing;
 
 use crate::{NodeId, Partition, Partitions, Token};
 
-/// The nodes in the order of the ring, from any partition on.
+/// A hash ring that yields the nodes in preference order for any partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preference {
     partitions: Partitions,
-    /// Ascending.
+    /// Sorted by ID.
     nodes: Vec<NodeId>,
-    /// Position and index of the node in `nodes`, ascending.
+    /// The ring position and the index into `nodes` of each point, sorted by position.
     points: Vec<(u64, usize)>,
 }
 
 impl Preference {
-    /// Puts the nodes on the ring. Their order does not matter.
+    /// Builds the ring. The order of `nodes` does not matter.
     #[must_use]
     pub fn new(partitions: Partitions, nodes: impl IntoIterator<Item = NodeId>) -> Preference {
         let mut nodes: Vec<NodeId> = nodes.into_iter().collect();
@@ -45,32 +45,32 @@ impl Preference {
         nodes.dedup();
         let points = (0..nodes.len())
             .flat_map(|index| (0..POINTS_PER_NODE).map(move |number| (index, number)))
-            .map(|(index, number)| Point { node: nodes[index], index, number })
+            .map(|(index, number)| RingPoint { node: nodes[index], index, number })
             .collect();
         let mut ring = HashRing::with_hasher(RingHash);
         ring.batch_add(points);
-        Preference { partitions, points: once_around(&ring), nodes }
+        Preference { partitions, points: collect_points(&ring), nodes }
     }
 
-    /// All nodes, each once, as the ring has them from the partition's first token on.
+    /// Returns each node once, in ring order from the partition's first token.
     pub fn order(&self, partition: Partition) -> impl Iterator<Item = NodeId> + '_ {
         self.walk(partition).map(|index| self.nodes[index])
     }
 
-    /// The same order, each node as its index among all by id.
+    /// Like `order`, but returns indices into the nodes sorted by ID.
     pub(crate) fn walk(&self, partition: Partition) -> impl Iterator<Item = usize> + '_ {
         let start = self.partitions.start(partition);
         let first = self.points.partition_point(|(position, _)| *position < start.0);
-        let mut met = vec![false; self.nodes.len()];
+        let mut visited = vec![false; self.nodes.len()];
         self.points[first..]
             .iter()
             .chain(&self.points[..first])
-            .filter(move |(_, index)| !std::mem::replace(&mut met[*index], true))
+            .filter(move |(_, index)| !std::mem::replace(&mut visited[*index], true))
             .map(|(_, index)| *index)
             .take(self.nodes.len()) // stops the walk at the last node, not after the last point
     }
 
-    /// The same ring, seen from the nodes.
+    /// Returns an index of the ring points by node.
     pub(crate) fn distances(&self) -> Distances {
         let mut points = vec![Vec::new(); self.nodes.len()];
         for (position, index) in &self.points {
@@ -80,20 +80,20 @@ impl Preference {
     }
 }
 
-/// How far certain nodes are from a partition, and partitions from a node.
+/// Ring distances between partitions and nodes.
 ///
-/// One distance costs a search among the 64 points of a node, while a walk that has to meet each of
-/// 1000 nodes goes over some 7000 points. So the planner walks where the first nodes will do, and
-/// asks here otherwise.
+/// Computing one distance searches the 64 points of a node, whereas a walk that visits all of 1000
+/// nodes passes about 7000 points. The planner walks the ring when it needs only the first few
+/// nodes, and uses this index otherwise.
 pub(crate) struct Distances {
     partitions: Partitions,
-    /// Of each node, ascending.
+    /// The sorted ring positions of each node.
     points: Vec<Vec<u64>>,
 }
 
 impl Distances {
-    /// From the partition's first token up to the next point of the node. The nodes in
-    /// [`Preference::order`] are the nodes by distance.
+    /// Returns the distance from the partition's first token to the node's next point.
+    /// [`Preference::order`] lists the nodes by this distance.
     pub fn between(&self, partition: Partition, node: usize) -> u64 {
         let start = self.partitions.start(partition).0;
         let points = &self.points[node];
@@ -102,10 +102,10 @@ impl Distances {
         point.map_or(u64::MAX, |position| position.wrapping_sub(start))
     }
 
-    /// All partitions by their distance to the node.
+    /// Returns all partitions by increasing distance to the node.
     pub fn nearest(&self, node: usize) -> impl Iterator<Item = Partition> + '_ {
-        // Every point ends an arc of the ring. In an arc the highest partition is the nearest, so
-        // the nearest one overall is always the highest one left of some arc.
+        // Each point ends an arc of the ring. Within an arc the highest partition is the nearest,
+        // so the nearest partition overall is the highest remaining one of some arc.
         let mut arcs: BinaryHeap<Reverse<Arc>> = self.arcs(node).map(Reverse).collect();
         std::iter::from_fn(move || {
             let Reverse(arc) = arcs.pop()?;
@@ -119,7 +119,7 @@ impl Distances {
 
     fn arcs(&self, node: usize) -> impl Iterator<Item = Arc> + '_ {
         let points = &self.points[node];
-        let at = |index: usize| self.partitions.of(Token(points[index]));
+        let at = |index: usize| self.partitions.for_token(Token(points[index]));
         (0..points.len())
             .map(move |index| {
                 let highest = at(index);
@@ -143,18 +143,18 @@ impl Distances {
 /// The partitions that begin between two points of a node.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Arc {
-    /// From the highest partition to the point.
+    /// The distance from the highest partition to the end point.
     distance: u64,
     highest: Partition,
-    /// How many partitions, counted downwards from the highest.
+    /// The number of remaining partitions, counting down from the highest.
     left: u32,
-    /// The point.
+    /// The position of the point that ends the arc.
     end: u64,
 }
 
-/// All points in ring order. Of two points at one position (about one chance in 10^10 for 1000
-/// nodes) one is dropped, the same on every machine; its node has others.
-fn once_around(ring: &HashRing<Point, RingHash>) -> Vec<(u64, usize)> {
+/// Returns all points in ring order. If two points collide (probability about 10^-10 for 1000
+/// nodes), one is dropped deterministically; its node still has other points.
+fn collect_points(ring: &HashRing<RingPoint, RingHash>) -> Vec<(u64, usize)> {
     let mut points: Vec<(u64, usize)> = Vec::with_capacity(ring.len());
     let mut at = Token(0);
     while let Some(point) = ring.get(&at) {
@@ -169,21 +169,20 @@ fn once_around(ring: &HashRing<Point, RingHash>) -> Vec<(u64, usize)> {
     points
 }
 
-/// More points mix the nodes more evenly and make the ring slower to build. With 64 and ten nodes
-/// the node that is preferred most often is preferred a third more often than the average.
+/// More points give a more uniform order but make the ring slower to build. With 64 points and ten
+/// nodes, the most frequently preferred node is preferred a third more often than average.
 const POINTS_PER_NODE: u32 = 64;
 
 /// One virtual node.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Point {
+struct RingPoint {
     node: NodeId,
     index: usize,
     number: u32,
 }
 
-/// By hand, because `derive` would hash in the machine's byte order, and the index, which says
-/// nothing.
-impl Hash for Point {
+/// Implemented manually because the derived hash would use native byte order and include `index`.
+impl Hash for RingPoint {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write(b"atoll.ring/1");
         state.write(&self.node.0.to_le_bytes());
@@ -191,7 +190,7 @@ impl Hash for Point {
     }
 }
 
-/// Bytes are hashed by blake3; a lone [`Token`] is a position already and stays what it is.
+/// A hasher that applies BLAKE3 to bytes and passes a [`Token`] through as its own position.
 #[derive(Clone, Copy)]
 struct RingHash;
 
@@ -213,7 +212,7 @@ impl Hasher for RingHasher {
         self.bytes.update(bytes);
     }
 
-    /// What `derive(Hash)` of [`Token`] calls.
+    /// Called by the derived `Hash` of [`Token`].
     fn write_u64(&mut self, position: u64) {
         self.position = Some(position);
     }
@@ -229,10 +228,9 @@ impl Hasher for RingHasher {
 mod tests {
     use super::*;
 
-    /// The walk as the module's head tells it, over an own list of points: same order, for every
-    /// partition.
+    /// The order of every partition matches a naive implementation of the documented walk.
     #[test]
-    fn agrees_with_a_plain_list_of_points() {
+    fn order_matches_naive_ring_walk() {
         let partitions = Partitions::new(256).unwrap();
         for count in 1..=10 {
             let mut list: Vec<(u64, NodeId)> = (1..=count)
@@ -262,7 +260,7 @@ mod tests {
         }
     }
 
-    /// Distances say the same as walks, from both ends.
+    /// Sorting by distance matches the walk, both for nodes and for partitions.
     #[test]
     fn distances_agree_with_the_walk() {
         for (partitions, count) in [(1, 3), (2, 1), (16, 40), (256, 10), (4096, 2)] {
@@ -284,7 +282,7 @@ mod tests {
 
     /// A cluster without nodes has an empty order rather than a panic.
     #[test]
-    fn an_empty_ring_has_no_order() {
+    fn empty_ring_yields_empty_order() {
         let preference = Preference::new(Partitions::DEFAULT, []);
         assert_eq!(preference.order(Partition(3)).count(), 0);
     }

@@ -1,21 +1,21 @@
-//! How many answers a request needs.
+//! Quorum parameters of a request.
 //!
-//! A caller writes a [`QuorumRequest`], mostly empty. [`Quorum::new`] fills in what is missing from
-//! the bucket's N and refuses what cannot be met, before anything is sent; whoever holds a
-//! [`Quorum`] need not check again.
+//! The caller supplies a [`QuorumRequest`], usually empty. [`Quorum::new`] derives the defaults
+//! from the bucket's N and rejects unsatisfiable settings before anything is sent, so a [`Quorum`]
+//! is always valid.
 //!
 //! ```text
-//!  n       owners taking part       1..=N     default N
-//!  r       answers a read needs     1..=n     default the majority of n
+//!  n       participating owners       1..=N     default N
+//!  r       replies a read needs     1..=n     default the majority of n
 //!  w       acks a write needs       1..=n     default the majority of n
 //!  pr      of the r, from owners    0..=r     default 0; r if strict
 //!  pw      of the w, from owners    0..=w     default 0; w if strict
 //!  dw      of the w, fsynced        0..=w     default w
-//!  sloppy  fallbacks may stand in             default yes
+//!  sloppy  fallbacks are allowed             default yes
 //! ```
 //!
-//! A sloppy request may be answered by fallbacks in place of owners that are out of reach, so it
-//! stays available and promises less: only `pr` and `pw` of its answers are certain to be owners'.
+//! A sloppy quorum lets fallbacks substitute for unreachable owners. This improves availability but
+//! weakens the guarantee: only `pr` or `pw` of the responses are certain to come from owners.
 
 use std::fmt;
 use std::num::NonZeroU8;
@@ -23,34 +23,34 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// What a caller asks for. What it leaves out is filled in by [`Quorum::new`].
+/// The quorum settings requested by a caller. [`Quorum::new`] fills in the defaults.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(default)]
 pub struct QuorumRequest {
-    /// Owners taking part: the first n of the partition. Default the bucket's N.
+    /// The number of participating owners, counted from the first. Defaults to the bucket's N.
     pub n: Option<u8>,
-    /// Answers a read needs. Default the majority of n.
-    pub r: Option<Level>,
-    /// Acks a write needs. Default the majority of n.
-    pub w: Option<Level>,
-    /// Of the r answers, how many must come from owners. Default 0.
-    pub pr: Option<Level>,
-    /// Of the w acks, how many must come from owners. Default 0.
-    pub pw: Option<Level>,
-    /// Of the w acks, how many must say that the write is on stable storage. Default w; less is
-    /// faster and may lose the write when the power fails everywhere at once.
-    pub dw: Option<Level>,
-    /// Whether fallbacks may stand in for owners that are out of reach. Default yes. Without them
-    /// every answer is an owner's, so pr = r and pw = w.
+    /// The number of responses that a read needs. Defaults to a majority of n.
+    pub r: Option<ConsistencyLevel>,
+    /// The number of acks that a write needs. Defaults to a majority of n.
+    pub w: Option<ConsistencyLevel>,
+    /// The number of read responses that must come from owners. Defaults to 0.
+    pub pr: Option<ConsistencyLevel>,
+    /// The number of write acks that must come from owners. Defaults to 0.
+    pub pw: Option<ConsistencyLevel>,
+    /// The number of write acks that must be fsynced. Defaults to w. A lower value is faster, but a
+    /// cluster-wide power failure may lose the write.
+    pub dw: Option<ConsistencyLevel>,
+    /// Whether fallbacks may substitute for unreachable owners. Defaults to true. If false, all
+    /// responses come from owners, so pr = r and pw = w.
     pub sloppy: Option<bool>,
 }
 
-/// A request's needs, checked: 1 ≤ r ≤ n, 1 ≤ w ≤ n, pr ≤ r, pw ≤ w, dw ≤ w; pr = r and pw = w if
-/// strict.
+/// Validated quorum settings: 1 ≤ r ≤ n, 1 ≤ w ≤ n, pr ≤ r, pw ≤ w and dw ≤ w. In a strict quorum,
+/// pr = r and pw = w.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "Claimed")]
+#[serde(try_from = "UncheckedQuorum")]
 pub struct Quorum {
     n: NonZeroU8,
     r: NonZeroU8,
@@ -62,21 +62,20 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// Fills in what the request leaves out and refuses what cannot be met in a bucket with
-    /// `bucket_n` replicas.
+    /// Applies the defaults and validates the settings for a bucket with `bucket_n` replicas.
     pub fn new(request: &QuorumRequest, bucket_n: u8) -> Result<Quorum, QuorumError> {
         let n = NonZeroU8::new(request.n.unwrap_or(bucket_n)).ok_or(QuorumError::ZeroN)?;
         if n.get() > bucket_n {
             return Err(QuorumError::NAboveBucket { n: n.get(), bucket_n });
         }
-        let r =
-            NonZeroU8::new(request.r.unwrap_or(Level::Quorum).of(n)).ok_or(QuorumError::ZeroR)?;
-        let w =
-            NonZeroU8::new(request.w.unwrap_or(Level::Quorum).of(n)).ok_or(QuorumError::ZeroW)?;
+        let r = NonZeroU8::new(request.r.unwrap_or(ConsistencyLevel::Quorum).resolve(n))
+            .ok_or(QuorumError::ZeroR)?;
+        let w = NonZeroU8::new(request.w.unwrap_or(ConsistencyLevel::Quorum).resolve(n))
+            .ok_or(QuorumError::ZeroW)?;
         let sloppy = request.sloppy.unwrap_or(true);
-        let at_least = |level: Option<Level>| level.map_or(0, |level| level.of(n));
+        let at_least = |level: Option<ConsistencyLevel>| level.map_or(0, |level| level.resolve(n));
         let (mut pr, mut pw) = (at_least(request.pr), at_least(request.pw));
-        let dw = request.dw.map_or(w.get(), |level| level.of(n));
+        let dw = request.dw.map_or(w.get(), |level| level.resolve(n));
         if r > n {
             return Err(QuorumError::RAboveN { r: r.get(), n: n.get() });
         }
@@ -98,27 +97,28 @@ impl Quorum {
         Ok(Quorum { n, r, w, pr, pw, dw, sloppy })
     }
 
-    /// Refuses what can be refused without knowing the bucket, so that a client hears it without a
+    /// Validates the settings that do not depend on the bucket, so that a client can fail without a
     /// round trip.
     ///
-    /// Whatever passes here may still be refused by [`Quorum::new`]; whatever fails here fails
-    /// there.
+    /// [`Quorum::new`] rejects everything that this function rejects, and possibly more.
     pub fn check(request: &QuorumRequest) -> Result<(), QuorumError> {
         if let Some(n) = request.n {
             // Every other rule compares with this n alone.
             return Quorum::new(request, n).map(|_| ());
         }
         let QuorumRequest { n: _, r, w, pr, pw, dw, sloppy: _ } = *request;
-        if r == Some(Level::Count(0)) {
+        if r == Some(ConsistencyLevel::Count(0)) {
             return Err(QuorumError::ZeroR);
         }
-        if w == Some(Level::Count(0)) {
+        if w == Some(ConsistencyLevel::Count(0)) {
             return Err(QuorumError::ZeroW);
         }
-        // A word grows with n, so only two numbers can be compared.
-        let numbers = |part, whole| match (part, whole) {
-            (Some(Level::Count(part)), Some(Level::Count(whole))) if part > whole => {
-                Some((part, whole))
+        // `quorum` and `all` depend on n, so only explicit counts can be compared.
+        let numbers = |part, total| match (part, total) {
+            (Some(ConsistencyLevel::Count(part)), Some(ConsistencyLevel::Count(total)))
+                if part > total =>
+            {
+                Some((part, total))
             }
             (_, _) => None,
         };
@@ -134,176 +134,195 @@ impl Quorum {
         Ok(())
     }
 
-    /// Owners taking part.
+    /// Returns the number of participating owners.
     #[must_use]
     pub fn n(&self) -> u8 {
         self.n.get()
     }
 
-    /// Answers a read needs.
+    /// Returns the number of responses that a read needs.
     #[must_use]
     pub fn r(&self) -> u8 {
         self.r.get()
     }
 
-    /// Acks a write needs.
+    /// Returns the number of acks that a write needs.
     #[must_use]
     pub fn w(&self) -> u8 {
         self.w.get()
     }
 
-    /// Of the r answers, how many must come from owners.
+    /// Returns the number of read responses that must come from owners.
     #[must_use]
     pub fn pr(&self) -> u8 {
         self.pr
     }
 
-    /// Of the w acks, how many must come from owners.
+    /// Returns the number of write acks that must come from owners.
     #[must_use]
     pub fn pw(&self) -> u8 {
         self.pw
     }
 
-    /// Of the w acks, how many must be fsynced.
+    /// Returns the number of write acks that must be fsynced.
     #[must_use]
     pub fn dw(&self) -> u8 {
         self.dw
     }
 
-    /// Whether fallbacks may stand in for owners.
+    /// Returns true if fallbacks may substitute for owners.
     #[must_use]
     pub fn sloppy(&self) -> bool {
         self.sloppy
     }
 }
 
-/// How many of the n owners: a number, or a word whose number follows from n.
+/// A consistency level: a replica count, either explicit or derived from n.
 ///
-/// Read from `one two three quorum all` or a decimal number.
+/// Parsed from `one`, `two`, `three`, `quorum`, `all` or a decimal number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
-    /// This many. Zero can be said, so that [`Quorum::new`] can refuse it and name the rule.
+pub enum ConsistencyLevel {
+    /// An explicit count. Zero is representable so that [`Quorum::new`] can report a specific
+    /// error.
     Count(u8),
     /// The majority: n / 2 + 1.
     Quorum,
-    /// Every one of the n.
+    /// All n owners.
     All,
 }
 
-impl Level {
-    /// The number this level means among n owners. A count stays what it is, also above n.
-    fn of(self, n: NonZeroU8) -> u8 {
+impl ConsistencyLevel {
+    /// Returns the replica count for n owners. An explicit count is not capped at n.
+    fn resolve(self, n: NonZeroU8) -> u8 {
         match self {
-            Level::Count(count) => count,
-            Level::Quorum => n.get() / 2 + 1,
-            Level::All => n.get(),
+            ConsistencyLevel::Count(count) => count,
+            ConsistencyLevel::Quorum => n.get() / 2 + 1,
+            ConsistencyLevel::All => n.get(),
         }
     }
 }
 
-impl fmt::Display for Level {
+impl fmt::Display for ConsistencyLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Level::Count(count) => write!(f, "{count}"),
-            Level::Quorum => f.write_str("quorum"),
-            Level::All => f.write_str("all"),
+            ConsistencyLevel::Count(count) => write!(f, "{count}"),
+            ConsistencyLevel::Quorum => f.write_str("quorum"),
+            ConsistencyLevel::All => f.write_str("all"),
         }
     }
 }
 
-impl FromStr for Level {
+impl FromStr for ConsistencyLevel {
     type Err = LevelError;
 
     fn from_str(text: &str) -> Result<Self, LevelError> {
         match text {
-            "one" => Ok(Level::Count(1)),
-            "two" => Ok(Level::Count(2)),
-            "three" => Ok(Level::Count(3)),
-            "quorum" => Ok(Level::Quorum),
-            "all" => Ok(Level::All),
-            number if number.bytes().all(|byte| byte.is_ascii_digit()) => {
-                number.parse().map(Level::Count).map_err(|_| LevelError { text: text.to_owned() })
-            }
+            "one" => Ok(ConsistencyLevel::Count(1)),
+            "two" => Ok(ConsistencyLevel::Count(2)),
+            "three" => Ok(ConsistencyLevel::Count(3)),
+            "quorum" => Ok(ConsistencyLevel::Quorum),
+            "all" => Ok(ConsistencyLevel::All),
+            number if number.bytes().all(|byte| byte.is_ascii_digit()) => number
+                .parse()
+                .map(ConsistencyLevel::Count)
+                .map_err(|_| LevelError { text: text.to_owned() }),
             _ => Err(LevelError { text: text.to_owned() }),
         }
     }
 }
 
-/// A text that should be a level is none. The caller mends it.
+/// An error from parsing a consistency level.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no level: use a number from 1 to n, or one of one, two, three, quorum, all")]
+#[error(
+    "invalid consistency level {text:?}: use a number from 1 to n, or one, two, three, \
+         quorum or all"
+)]
 pub struct LevelError {
-    /// What was read.
+    /// The rejected input.
     pub text: String,
 }
 
-/// The request cannot be met, whatever the nodes answer. The caller changes it; nothing was sent.
+/// The reason why quorum settings are unsatisfiable. The request was not sent to any replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum QuorumError {
-    /// No owner would take part.
-    #[error("n=0: at least one owner must take part")]
+    /// n is 0.
+    #[error("n=0: at least one owner must participate")]
     ZeroN,
-    /// A read that waits for nobody.
-    #[error("r=0: a read needs at least one answer")]
+    /// r is 0.
+    #[error("r=0: a read needs at least one response")]
     ZeroR,
-    /// A write that waits for nobody.
-    #[error("w=0: a write needs at least one ack (for speed without fsync ask for dw=0)")]
+    /// w is 0.
+    #[error("w=0: a write needs at least one ack (use dw=0 to avoid waiting for fsync)")]
     ZeroW,
-    /// More owners than hold the bucket's keys.
-    #[error("n={n} is more than the bucket's N={bucket_n}: only its owners hold its keys")]
+    /// n exceeds the bucket's replication factor.
+    #[error("n={n} is more than the bucket's N={bucket_n}: only N owners store its keys")]
     NAboveBucket {
-        /// Owners asked for.
+        /// The requested n.
         n: u8,
-        /// Owners there are.
+        /// The bucket's replication factor.
         bucket_n: u8,
     },
-    /// More answers than owners.
-    #[error("r={r} is more than n={n}: a read cannot need more answers than owners taking part")]
+    /// r exceeds n.
+    #[error(
+        "r={r} is more than n={n}: a read cannot require more responses than there are \
+             participating owners"
+    )]
     RAboveN {
-        /// Answers asked for.
+        /// The requested r.
         r: u8,
-        /// Owners taking part.
+        /// The number of participating owners.
         n: u8,
     },
-    /// More acks than owners.
-    #[error("w={w} is more than n={n}: a write cannot need more acks than owners taking part")]
+    /// w exceeds n.
+    #[error(
+        "w={w} is more than n={n}: a write cannot require more acks than there are \
+             participating owners"
+    )]
     WAboveN {
-        /// Acks asked for.
+        /// The requested w.
         w: u8,
-        /// Owners taking part.
+        /// The number of participating owners.
         n: u8,
     },
-    /// More answers from owners than answers.
-    #[error("pr={pr} is more than r={r}: only the answers that are waited for can be owners'")]
+    /// pr exceeds r.
+    #[error(
+        "pr={pr} is more than r={r}: pr counts the owners among the r responses; lower pr \
+             or raise r"
+    )]
     PrAboveR {
-        /// Answers from owners asked for.
+        /// The requested pr.
         pr: u8,
-        /// Answers asked for.
+        /// The requested r.
         r: u8,
     },
-    /// More acks from owners than acks.
-    #[error("pw={pw} is more than w={w}: only the acks that are waited for can be owners'")]
+    /// pw exceeds w.
+    #[error(
+        "pw={pw} is more than w={w}: pw counts the owners among the w acks; lower pw or raise w"
+    )]
     PwAboveW {
-        /// Acks from owners asked for.
+        /// The requested pw.
         pw: u8,
-        /// Acks asked for.
+        /// The requested w.
         w: u8,
     },
-    /// More fsynced acks than acks.
-    #[error("dw={dw} is more than w={w}: only the acks that are waited for can be fsynced ones")]
+    /// dw exceeds w.
+    #[error(
+        "dw={dw} is more than w={w}: dw counts the fsynced acks among the w acks; lower dw \
+             or raise w"
+    )]
     DwAboveW {
-        /// Fsynced acks asked for.
+        /// The requested dw.
         dw: u8,
-        /// Acks asked for.
+        /// The requested w.
         w: u8,
     },
 }
 
-/// A quorum as it is read from outside, before the rules have seen it.
+/// Deserialized quorum settings that have not been validated yet.
 #[derive(Deserialize)]
 #[serde(rename = "Quorum")]
-struct Claimed {
+struct UncheckedQuorum {
     n: u8,
     r: u8,
     w: u8,
@@ -313,12 +332,12 @@ struct Claimed {
     sloppy: bool,
 }
 
-impl TryFrom<Claimed> for Quorum {
+impl TryFrom<UncheckedQuorum> for Quorum {
     type Error = QuorumError;
 
-    fn try_from(claimed: Claimed) -> Result<Self, QuorumError> {
-        let Claimed { n, r, w, pr, pw, dw, sloppy } = claimed;
-        let count = |count| Some(Level::Count(count));
+    fn try_from(unchecked: UncheckedQuorum) -> Result<Self, QuorumError> {
+        let UncheckedQuorum { n, r, w, pr, pw, dw, sloppy } = unchecked;
+        let count = |count| Some(ConsistencyLevel::Count(count));
         let request = QuorumRequest {
             n: Some(n),
             r: count(r),

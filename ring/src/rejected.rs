@@ -1,4 +1,4 @@
-//! Why a command changes nothing: every rule of the ring that one can break, with what to do next.
+//! Errors of the membership state machine.
 
 use std::net::SocketAddr;
 
@@ -9,162 +9,169 @@ use crate::document::REMOVED_MAX;
 use crate::placement::{MEMBERS_MAX, REPLICAS_MAX};
 use crate::{Epoch, MemberState, NodeId, Partition};
 
-/// Why a command changes nothing. The view stays as it was; the text says what to do.
+/// The reason why a membership command was rejected. The view is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Rejected {
-    /// Somebody was faster.
+    /// The ring changed after the command was planned.
     #[error(
-        "made for epoch {made_for}, and the ring is at {now}: somebody changed it meanwhile; make \
-         the plan again (`--dry-run`)"
+        "the change was planned for epoch {planned_for}, but the ring is now at epoch \
+             {current}: create a new plan (`--dry-run`)"
     )]
     OtherEpoch {
-        /// What it was made for.
-        made_for: Epoch,
-        /// What is.
-        now: Epoch,
+        /// The epoch for which the command was planned.
+        planned_for: Epoch,
+        /// The current epoch.
+        current: Epoch,
     },
-    /// Moves are under way.
+    /// Moves of an earlier change are still in progress.
     #[error(
-        "{moves} partitions are on their way: wait for them (`atoll ring moves --watch`), or stop \
-         them (`atoll ring cancel`)"
+        "{moves} partition moves are in progress: wait for them (`atoll ring moves \
+             --watch`) or cancel them (`atoll ring cancel`)"
     )]
     Busy {
-        /// Partitions that move or shall.
+        /// The number of active and scheduled moves.
         moves: usize,
     },
-    /// No such member.
-    #[error("{node} is no member; see `atoll status`")]
+    /// The node is not a member.
+    #[error("{node} is not a member of the cluster; see `atoll status`")]
     NoMember {
-        /// Who.
+        /// The node.
         node: NodeId,
     },
-    /// An id that somebody has or had.
+    /// The ID is or was assigned to another node.
     #[error(
-        "{node} was given to a node before, and an id is never given twice: ask for another with `atoll cluster token`"
+        "node ID {node} has already been assigned and cannot be reused: get a new one with \
+             `atoll cluster invite`"
     )]
     IdTaken {
-        /// Which.
+        /// The ID.
         node: NodeId,
     },
-    /// A member that was removed.
+    /// The member has been removed.
     #[error(
-        "{node} was removed in epoch {epoch} and can never come back under this id: join as a new node (`atoll cluster token`)"
+        "{node} was removed in epoch {epoch} and cannot rejoin under this ID: join as a new \
+             node (`atoll cluster invite`)"
     )]
     WasRemoved {
-        /// Who.
+        /// The removed node.
         node: NodeId,
-        /// When.
+        /// The epoch of its removal.
         epoch: Epoch,
     },
-    /// No such invitation.
+    /// The invitation is unknown.
     #[error(
-        "this join file was used, or expired long ago, or is not of this cluster: make another one \
-         with `atoll cluster token`"
+        "this join file was already used, has expired, or belongs to another cluster: \
+             create a new one with `atoll cluster invite`"
     )]
     NoInvitation,
-    /// An invitation that is over.
-    #[error("this join file expired {ago_s} s ago: make another one with `atoll cluster token`")]
+    /// The invitation has expired.
+    #[error("this join file expired {ago_s} s ago: create a new one with `atoll cluster invite`")]
     InvitationExpired {
-        /// Seconds since then.
+        /// The number of seconds since it expired.
         ago_s: u64,
     },
-    /// Too many members, now or over all time.
+    /// The limit on current members or on IDs ever assigned has been reached.
     #[error(
-        "no room for another member: a cluster has at most {MEMBERS_MAX} at a time, and {REMOVED_MAX} ids over all time"
+        "cannot add a member: a cluster is limited to {MEMBERS_MAX} members at a time and \
+             {REMOVED_MAX} node IDs in total"
     )]
     TooManyMembers,
     /// Too many invitations.
-    #[error("{INVITATIONS_MAX} join files are open: use some, or wait until they expire")]
+    #[error(
+        "the limit of {INVITATIONS_MAX} unused join files has been reached: use one or wait \
+             until one expires"
+    )]
     TooManyInvitations,
-    /// An address that a member has.
-    #[error("{address} is the address of {node}: take another one")]
+    /// Another member already uses the address.
+    #[error("address {address} is already used by {node}: choose another address")]
     AddressTaken {
-        /// Which.
+        /// The address.
         address: SocketAddr,
-        /// Whose.
+        /// The member that uses it.
         node: NodeId,
     },
-    /// Weight 0.
+    /// The weight is 0.
     #[error(
-        "{node} with weight 0: give it at least 1, or let it leave (`atoll cluster leave {node}`)"
+        "{node} cannot have weight 0: use at least 1, or decommission it (`atoll cluster \
+             leave {node}`)"
     )]
     WeightZero {
-        /// Who.
+        /// The node.
         node: NodeId,
     },
-    /// Fewer nodes than replicas.
+    /// The change would leave fewer nodes than replicas.
     #[error(
-        "{left} nodes would be left for {replicas} replicas: add a node first (`atoll cluster \
-         token`), or replace this one (`atoll cluster replace`)"
+        "{left} nodes would be left for {replicas} replicas: add a node first (`atoll \
+             cluster invite`), or replace this one (`atoll cluster replace`)"
     )]
     TooFewLeft {
-        /// Nodes that would be left.
+        /// The number of nodes that would remain.
         left: usize,
-        /// Owners each partition has.
+        /// The number of owners per partition.
         replicas: u8,
     },
-    /// A zone without a name, or with a very long one.
-    #[error("a zone has a name of 1 to {ZONE_BYTES_MAX} bytes, and this one has {bytes}")]
+    /// The zone name is empty or too long.
+    #[error("a zone name must have 1 to {ZONE_BYTES_MAX} bytes, but this one has {bytes}")]
     BadZone {
-        /// What it has.
+        /// The length of the name.
         bytes: usize,
     },
-    /// Not in the right state.
-    #[error("{node} is {state}; {needed}")]
+    /// The member's state does not allow the command.
+    #[error("{node} is {state}; {advice}")]
     WrongState {
-        /// Who.
+        /// The member.
         node: NodeId,
-        /// What it is.
+        /// Its current state.
         state: MemberState,
-        /// What to do.
-        needed: String,
+        /// The explanation or next step for the operator.
+        advice: String,
     },
-    /// Not the number after the last.
-    #[error("{node} is at incarnation {now}, so the next one is not {wanted}")]
+    /// The incarnation number is not the current one plus 1.
+    #[error("{node} is at incarnation {current}, so its next incarnation cannot be {requested}")]
     WrongIncarnation {
-        /// Who.
+        /// The member.
         node: NodeId,
-        /// What it has.
-        now: u32,
-        /// What it asked for.
-        wanted: u32,
+        /// Its current incarnation.
+        current: u32,
+        /// The requested incarnation.
+        requested: u32,
     },
     /// Too many or too few replicas.
     #[error(
-        "{replicas} replicas: from {least} (what buckets need) to {most} are possible, and more \
-         with more nodes (`atoll cluster token`), up to {REPLICAS_MAX}"
+        "cannot use {replicas} replicas: the count must be from {min} (required by buckets) \
+             to {max}; adding nodes (`atoll cluster invite`) allows up to {REPLICAS_MAX}"
     )]
     Replicas {
-        /// What was asked for.
+        /// The requested replica count.
         replicas: u8,
-        /// The fewest.
-        least: u8,
-        /// The most.
-        most: u8,
+        /// The minimum allowed count.
+        min: u8,
+        /// The maximum allowed count.
+        max: u8,
     },
-    /// A move that cannot be.
+    /// A partition move is invalid.
     #[error("partition {partition}: {reason}")]
     BadMove {
-        /// Which.
+        /// The partition.
         partition: Partition,
-        /// Why.
+        /// The reason why the move is invalid.
         reason: String,
     },
-    /// A member that still owns something.
+    /// The member still owns partitions.
     #[error("{node} still owns {partitions} partitions: wait until they have moved")]
     StillOwns {
-        /// Who.
+        /// The member.
         node: NodeId,
-        /// How many.
+        /// The number of partitions that it owns.
         partitions: usize,
     },
-    /// Too many, too few, or unfit voters.
-    #[error("no such voters: {reason}")]
+    /// The set of voters is invalid.
+    #[error("invalid voter set: {reason}")]
     BadVoters {
-        /// Why.
+        /// The reason why the set is invalid.
         reason: String,
     },
-    /// Nothing to cancel.
-    #[error("nothing moves, so there is nothing to cancel")]
+    /// There are no moves to cancel.
+    #[error("no partition moves are in progress, so there is nothing to cancel")]
     NothingMoves,
 }

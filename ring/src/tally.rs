@@ -1,262 +1,266 @@
-//! Counting answers: won, lost, or still open.
+//! Counts replica responses to decide whether a quorum is reached.
 //!
-//! A request is won when enough owners have answered, and lost as soon as those who are still
-//! silent can no longer make up the number. While a partition moves there are two owner sets, old
-//! and new, and a request must win its quorum in **both**; it is lost as soon as either has become
-//! impossible.
+//! A quorum is reached when enough owners have responded, and fails as soon as the outstanding
+//! responses can no longer make up the number. While a partition moves, a request needs a quorum in
+//! **both** the old and the new owner set, and fails as soon as either becomes impossible.
 //!
 //! ```text
 //!   old  n1 n2 n3        needed 2:  n1, n3 answered   pending: one of two in new
-//!   new  n1 n2 n4                   n4 too            won
+//!   new  n1 n2 n4                   n4 too            reached
 //! ```
 //!
-//! Counting a joining node as an ordinary ack instead loses acknowledged writes.
+//! Counting a joining node as an ordinary ack instead would lose acknowledged writes.
 //!
-//! In a sloppy request a fallback may stand in for an owner. It fills that owner's seat, and a seat
-//! counts once, whoever has answered for it:
+//! In a sloppy quorum, a fallback may fill the replica slot of an owner. Each slot counts once,
+//! whether the owner, the fallback or both respond:
 //!
 //! ```text
-//!   owners n1 n2 n3    needed 2:  n1 answered, n2 is down, n5 stands in for n2   won, unless pw = 2
+//!   owners n1 n2 n3    needed 2:  n1 acks, fallback n5 acks for n2   reached, unless pw = 2
 //! ```
 
 use smallvec::SmallVec;
 
-use crate::{NodeId, OwnerSet, Owners, Quorum};
+use crate::{NodeId, OwnerSet, PartitionOwners, Quorum};
 
 /// The votes of one request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tally {
+pub struct QuorumTally {
     sets: SmallVec<[OwnerSet; 1]>,
-    /// Sorted; whoever is missing has said nothing.
-    seats: SmallVec<[(NodeId, Seat); 4]>,
-    needs: Needs,
+    /// Sorted by owner. Slots without any response are absent.
+    slots: SmallVec<[(NodeId, SlotVotes); 4]>,
+    needs: QuorumRequirements,
     sloppy: bool,
 }
 
-/// What a request waits for, in every owner set.
+/// The responses that a request needs from each owner set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Needs {
-    /// Acks: r or w.
+pub struct QuorumRequirements {
+    /// The number of acks: r or w.
     pub acks: u8,
-    /// Of those, owners' own: pr or pw.
+    /// The number of acks that must come from owners: pr or pw.
     pub owners: u8,
-    /// Acks that say the write is fsynced: dw; 0 for reads.
+    /// The number of acks that must be fsynced: dw, or 0 for reads.
     pub durable: u8,
 }
 
 impl Quorum {
-    /// What a read waits for.
+    /// Returns the requirements of a read.
     #[must_use]
-    pub fn of_read(&self) -> Needs {
-        Needs { acks: self.r(), owners: self.pr(), durable: 0 }
+    pub fn read_requirements(&self) -> QuorumRequirements {
+        QuorumRequirements { acks: self.r(), owners: self.pr(), durable: 0 }
     }
 
-    /// What a write waits for.
+    /// Returns the requirements of a write.
     #[must_use]
-    pub fn of_write(&self) -> Needs {
-        Needs { acks: self.w(), owners: self.pw(), durable: self.dw() }
+    pub fn write_requirements(&self) -> QuorumRequirements {
+        QuorumRequirements { acks: self.w(), owners: self.pw(), durable: self.dw() }
     }
 }
 
-impl Tally {
-    /// Starts with everybody silent. If `sloppy`, each owner's seat may be filled by a fallback.
+impl QuorumTally {
+    /// Creates a tally without votes. If `sloppy` is true, fallbacks may fill the owners' slots.
     #[must_use]
-    pub fn new(owners: Owners<'_>, needs: Needs, sloppy: bool) -> Tally {
-        Tally { sets: owners.sets(), seats: SmallVec::new(), needs, sloppy }
+    pub fn new(
+        owners: PartitionOwners<'_>,
+        needs: QuorumRequirements,
+        sloppy: bool,
+    ) -> QuorumTally {
+        QuorumTally { sets: owners.sets(), slots: SmallVec::new(), needs, sloppy }
     }
 
-    /// Counts an owner's vote and tells how the request stands now.
+    /// Records an owner's vote and returns the current outcome.
     ///
-    /// A node counts once. It may go from written to durable; if it refuses after it has written,
-    /// the ack stands and its fsync is given up. Everything else it says later, and all votes of
-    /// nodes outside the sets, change nothing: won stays won and lost stays lost.
-    pub fn add(&mut self, owner: NodeId, vote: Vote) -> Outcome {
-        if let Some(seat) = self.seat_of(owner) {
-            seat.owner = seat.owner.after(vote);
+    /// Each node counts once. Its vote may advance from written to durable. A refusal after a write
+    /// keeps the ack but rules out the fsync. Other repeated votes and votes from nodes outside the
+    /// owner sets are ignored, so a decided outcome never changes.
+    pub fn add(&mut self, owner: NodeId, vote: ReplicaVote) -> QuorumOutcome {
+        if let Some(slot) = self.slot_mut(owner) {
+            slot.owner = slot.owner.after(vote);
         }
         self.outcome()
     }
 
-    /// Counts the vote of whoever stands in for this owner. A refusal means that nobody will any
-    /// more.
+    /// Records the vote of the fallback for this owner. A refusal means that no other fallback will
+    /// be tried.
     ///
-    /// Nobody stands in for owners in a strict request, or for nodes outside the sets: then the vote
-    /// changes nothing.
-    pub fn add_stand_in(&mut self, owner: NodeId, vote: Vote) -> Outcome {
-        if let Some(seat) = self.seat_of(owner) {
-            seat.stand_in = seat.stand_in.after(vote);
+    /// The vote is ignored in a strict quorum or if `owner` is not in an owner set.
+    pub fn add_fallback(&mut self, owner: NodeId, vote: ReplicaVote) -> QuorumOutcome {
+        if let Some(slot) = self.slot_mut(owner) {
+            slot.fallback = slot.fallback.after(vote);
         }
         self.outcome()
     }
 
-    /// How the request stands: won in every set, lost in any, or open.
+    /// Returns the outcome: reached in every owner set, failed in any, or pending.
     #[must_use]
-    pub fn outcome(&self) -> Outcome {
-        let mut all_won = true;
+    pub fn outcome(&self) -> QuorumOutcome {
+        let mut all_reached = true;
         for set in &self.sets {
             match self.outcome_in(set) {
-                Outcome::Lost => return Outcome::Lost,
-                Outcome::Pending => all_won = false,
-                Outcome::Won => {}
+                QuorumOutcome::Failed => return QuorumOutcome::Failed,
+                QuorumOutcome::Pending => all_reached = false,
+                QuorumOutcome::Reached => {}
             }
         }
-        if all_won { Outcome::Won } else { Outcome::Pending }
+        if all_reached { QuorumOutcome::Reached } else { QuorumOutcome::Pending }
     }
 
-    /// Whether another vote can still decide.
+    /// Returns true if the outcome depends on further votes.
     #[must_use]
     pub fn is_pending(&self) -> bool {
-        self.outcome() == Outcome::Pending
+        self.outcome() == QuorumOutcome::Pending
     }
 
-    /// How many seats have acked, durably or not.
+    /// Returns the number of slots with an ack, durable or not.
     #[must_use]
     pub fn acks(&self) -> u8 {
-        count(self.seats.iter().map(|(_, seat)| *seat), |seat| seat.says(Standing::acked))
+        count(self.slots.iter().map(|(_, slot)| *slot), |slot| slot.any(AckState::acked))
     }
 
-    /// How many distinct nodes have acked durably, owners and stand-ins.
+    /// Returns the number of distinct owners and fallbacks with a durable ack.
     #[must_use]
     pub fn durable_acks(&self) -> u8 {
-        let durable = |standing: Standing| u8::from(standing == Standing::Durable);
-        self.seats.iter().map(|(_, seat)| durable(seat.owner) + durable(seat.stand_in)).sum()
+        let durable = |state: AckState| u8::from(state == AckState::Durable);
+        self.slots.iter().map(|(_, slot)| durable(slot.owner) + durable(slot.fallback)).sum()
     }
 
-    /// Whether anybody has acked in this owner's seat.
+    /// Returns true if this owner or its fallback has acked.
     #[must_use]
     pub fn has_acked(&self, owner: NodeId) -> bool {
-        self.seat(owner).says(Standing::acked)
+        self.slot(owner).any(AckState::acked)
     }
 
-    /// What each set needs.
+    /// Returns the requirements for each owner set.
     #[must_use]
-    pub fn needs(&self) -> Needs {
+    pub fn needs(&self) -> QuorumRequirements {
         self.needs
     }
 
-    fn outcome_in(&self, set: &[NodeId]) -> Outcome {
-        let seats = || set.iter().map(|owner| self.seat(*owner));
-        let Needs { acks, owners, durable } = self.needs;
-        let is_durable = |standing| standing == Standing::Durable;
-        let has = |needed: u8, is: &dyn Fn(&Seat) -> bool| count(seats(), is) >= needed;
-        if has(acks, &|seat| seat.says(Standing::acked))
-            && has(owners, &|seat| seat.owner.acked())
-            && has(durable, &|seat| seat.says(is_durable))
+    fn outcome_in(&self, set: &[NodeId]) -> QuorumOutcome {
+        let slots = || set.iter().map(|owner| self.slot(*owner));
+        let QuorumRequirements { acks, owners, durable } = self.needs;
+        let is_durable = |state| state == AckState::Durable;
+        let has = |needed: u8, predicate: &dyn Fn(&SlotVotes) -> bool| {
+            count(slots(), predicate) >= needed
+        };
+        if has(acks, &|slot| slot.any(AckState::acked))
+            && has(owners, &|slot| slot.owner.acked())
+            && has(durable, &|slot| slot.any(is_durable))
         {
-            Outcome::Won
-        } else if has(acks, &|seat| seat.says(Standing::may_ack))
-            && has(owners, &|seat| seat.owner.may_ack())
-            && has(durable, &|seat| seat.says(Standing::may_be_durable))
+            QuorumOutcome::Reached
+        } else if has(acks, &|slot| slot.any(AckState::may_ack))
+            && has(owners, &|slot| slot.owner.may_ack())
+            && has(durable, &|slot| slot.any(AckState::may_be_durable))
         {
-            Outcome::Pending
+            QuorumOutcome::Pending
         } else {
-            Outcome::Lost
+            QuorumOutcome::Failed
         }
     }
 
-    fn seat(&self, owner: NodeId) -> Seat {
-        let stand_in = if self.sloppy { Standing::Silent } else { Standing::Refused };
-        let empty = Seat { owner: Standing::Silent, stand_in };
-        self.place_of(owner).map_or(empty, |place| self.seats[place].1)
+    fn slot(&self, owner: NodeId) -> SlotVotes {
+        let fallback = if self.sloppy { AckState::NoResponse } else { AckState::Refused };
+        let empty = SlotVotes { owner: AckState::NoResponse, fallback };
+        self.index_of(owner).map_or(empty, |index| self.slots[index].1)
     }
 
-    fn seat_of(&mut self, owner: NodeId) -> Option<&mut Seat> {
+    fn slot_mut(&mut self, owner: NodeId) -> Option<&mut SlotVotes> {
         if !self.sets.iter().any(|set| set.contains(&owner)) {
             return None;
         }
-        let place = self.place_of(owner).unwrap_or_else(|place| {
-            self.seats.insert(place, (owner, self.seat(owner)));
-            place
+        let index = self.index_of(owner).unwrap_or_else(|index| {
+            self.slots.insert(index, (owner, self.slot(owner)));
+            index
         });
-        Some(&mut self.seats[place].1)
+        Some(&mut self.slots[index].1)
     }
 
-    /// Where an owner's seat is, or where it would be.
-    fn place_of(&self, owner: NodeId) -> Result<usize, usize> {
-        self.seats.binary_search_by_key(&owner, |(owner, _)| *owner)
+    /// Returns the index of an owner's slot, or its insertion point.
+    fn index_of(&self, owner: NodeId) -> Result<usize, usize> {
+        self.slots.binary_search_by_key(&owner, |(owner, _)| *owner)
     }
 }
 
-/// Who has answered for one owner.
+/// The responses of one owner and its fallback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Seat {
-    owner: Standing,
-    stand_in: Standing,
+struct SlotVotes {
+    owner: AckState,
+    fallback: AckState,
 }
 
-impl Seat {
-    fn says(&self, is: impl Fn(Standing) -> bool) -> bool {
-        is(self.owner) || is(self.stand_in)
+impl SlotVotes {
+    fn any(&self, predicate: impl Fn(AckState) -> bool) -> bool {
+        predicate(self.owner) || predicate(self.fallback)
     }
 }
 
-/// What a replica says.
+/// The response of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Vote {
+pub enum ReplicaVote {
     /// The write is applied and not yet fsynced.
     Written,
-    /// The write is on stable storage. Also what a read's answer counts as.
+    /// The write is on stable storage. A read response also counts as durable.
     Durable,
-    /// Nothing will come of it, or nothing more.
+    /// The request failed, or no further response will arrive.
     Refused,
 }
 
-/// How a request stands.
+/// The state of a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Outcome {
-    /// Enough acks.
-    Won,
-    /// Enough has become impossible.
-    Lost,
-    /// It depends on who is still silent.
+pub enum QuorumOutcome {
+    /// Enough acks have arrived.
+    Reached,
+    /// The quorum can no longer be reached.
+    Failed,
+    /// The outcome depends on outstanding responses.
     Pending,
 }
 
-/// How far one node has come: `Silent → Written → Durable`, with refusal at either step.
+/// The progress of one node: `NoResponse → Written → Durable`. Either step may be refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
-    Silent,
+enum AckState {
+    NoResponse,
     Written,
     Durable,
-    /// Written, and its fsync has failed or will not be told.
+    /// The write is applied, but its fsync failed or will not be reported.
     WrittenOnly,
     Refused,
 }
 
-impl Standing {
-    fn after(self, vote: Vote) -> Standing {
+impl AckState {
+    fn after(self, vote: ReplicaVote) -> AckState {
         match (self, vote) {
-            (Standing::Silent | Standing::Written, Vote::Durable) => Standing::Durable,
-            (Standing::Silent | Standing::Written, Vote::Written) => Standing::Written,
-            (Standing::Silent, Vote::Refused) => Standing::Refused,
-            (Standing::Written, Vote::Refused) => Standing::WrittenOnly,
+            (AckState::NoResponse | AckState::Written, ReplicaVote::Durable) => AckState::Durable,
+            (AckState::NoResponse | AckState::Written, ReplicaVote::Written) => AckState::Written,
+            (AckState::NoResponse, ReplicaVote::Refused) => AckState::Refused,
+            (AckState::Written, ReplicaVote::Refused) => AckState::WrittenOnly,
             (
-                last @ (Standing::Durable | Standing::WrittenOnly | Standing::Refused),
-                Vote::Written | Vote::Durable | Vote::Refused,
+                last @ (AckState::Durable | AckState::WrittenOnly | AckState::Refused),
+                ReplicaVote::Written | ReplicaVote::Durable | ReplicaVote::Refused,
             ) => last,
         }
     }
 
     fn acked(self) -> bool {
         match self {
-            Standing::Written | Standing::Durable | Standing::WrittenOnly => true,
-            Standing::Silent | Standing::Refused => false,
+            AckState::Written | AckState::Durable | AckState::WrittenOnly => true,
+            AckState::NoResponse | AckState::Refused => false,
         }
     }
 
     fn may_ack(self) -> bool {
-        self != Standing::Refused
+        self != AckState::Refused
     }
 
     fn may_be_durable(self) -> bool {
         match self {
-            Standing::Silent | Standing::Written | Standing::Durable => true,
-            Standing::WrittenOnly | Standing::Refused => false,
+            AckState::NoResponse | AckState::Written | AckState::Durable => true,
+            AckState::WrittenOnly | AckState::Refused => false,
         }
     }
 }
 
-fn count(seats: impl Iterator<Item = Seat>, matches: impl Fn(&Seat) -> bool) -> u8 {
-    let count = seats.filter(matches).count();
-    u8::try_from(count).unwrap_or(u8::MAX) // two sets of at most 16 owners stay far below
+fn count(slots: impl Iterator<Item = SlotVotes>, matches: impl Fn(&SlotVotes) -> bool) -> u8 {
+    let count = slots.filter(matches).count();
+    u8::try_from(count).unwrap_or(u8::MAX) // there are at most two sets of 16 owners
 }

@@ -1,4 +1,4 @@
-//! The moves of a change in few bytes: what a node one epoch behind pulls when a plan was committed.
+//! Compact encoding of the moves of a topology change, which every node fetches after a commit.
 //!
 //! ```text
 //!   1 byte   the number of this format
@@ -8,35 +8,35 @@
 //!   for each move:
 //!     varint   partitions since the move before
 //!     varint   owners in the target, if that differs
-//!     varint   the seat of the node that most have, plus 1; 0 if it has none here; left out without
+//!     varint   the slot of the common node, plus 1; 0 if it has none here; omitted without
 //!              such a node
-//!     varint   for each other seat the id of its owner
+//!     varint   for each other slot, the ID of its owner
 //! ```
 //!
-//! A join moves one seat of each of its partitions to one node, which need not be named each time. A
-//! thousand nodes with 32,768 partitions move some 100 for one that joins: 0.8 KB, where plain numbers take
-//! 1.2. The owners that stay are named all the same. They could be left out for whoever has the view
-//! that the plan was made for, but entries are also kept and shown where no view is at hand.
+//! A join moves one slot of each affected partition to the same node, whose ID is stored only once.
+//! With 1000 nodes and 32,768 partitions, a join moves about 100 partitions and takes 0.8 KB
+//! instead of 1.2 KB. Unchanged owners are included, because entries are also stored and displayed
+//! without the view that they were planned for.
 //!
-//! Plan files and histories for people are documents and keep their maps.
+//! Human-readable formats, such as plan files and histories, use plain maps.
 
 use std::collections::BTreeMap;
 
 use serde::de::{DeserializeOwned, Deserializer, Visitor};
 use serde::{Serialize as _, Serializer};
 
-use crate::encoding::{DecodeError, strip_format};
+use crate::encoding::{RingDecodeError, strip_format};
 use crate::placement::REPLICAS_MAX;
 use crate::token::PARTITIONS_MAX;
 use crate::{NodeId, Partition, bounded};
 
-/// The owners that partitions shall have.
+/// The target owners of each moving partition.
 type Targets = BTreeMap<Partition, Vec<NodeId>>;
 
 /// The first byte of what this version writes.
 const FORMAT: u8 = 1;
 
-/// As a map where people read, in few bytes elsewhere.
+/// Serializes as a map in human-readable formats and as compact bytes otherwise.
 pub(crate) fn serialize<S: Serializer>(
     targets: &Targets,
     serializer: S,
@@ -48,22 +48,22 @@ pub(crate) fn serialize<S: Serializer>(
     }
 }
 
-/// Reads what [`serialize`] wrote.
+/// Deserializes the output of [`serialize`].
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Targets, D::Error> {
     if deserializer.is_human_readable() {
         bounded::wanted(deserializer)
     } else {
-        deserializer.deserialize_bytes(Encoded)
+        deserializer.deserialize_bytes(MoveTargetsVisitor)
     }
 }
 
-struct Encoded;
+struct MoveTargetsVisitor;
 
-impl Visitor<'_> for Encoded {
+impl Visitor<'_> for MoveTargetsVisitor {
     type Value = Targets;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the bytes of moves")
+        write!(f, "encoded partition moves")
     }
 
     fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<Targets, E> {
@@ -87,18 +87,18 @@ fn encode(targets: &Targets) -> Vec<u8> {
         if length.is_none() {
             write(&mut out, target.len() as u64);
         }
-        let seat = common.and_then(|node| target.iter().position(|owner| *owner == node));
+        let slot = common.and_then(|node| target.iter().position(|owner| *owner == node));
         if common.is_some() {
-            write(&mut out, seat.map_or(0, |seat| seat as u64 + 1));
+            write(&mut out, slot.map_or(0, |slot| slot as u64 + 1));
         }
-        let others = target.iter().enumerate().filter(|(index, _)| Some(*index) != seat);
+        let others = target.iter().enumerate().filter(|(index, _)| Some(*index) != slot);
         others.for_each(|(_, owner)| write(&mut out, u64::from(owner.0)));
     }
     out
 }
 
-/// The node that most targets have: more than half of them, or naming its seat costs more than it
-/// spares.
+/// Returns the node that occurs in more than half of the targets, if any. Below that threshold,
+/// encoding its slot costs more than it saves.
 fn common(targets: &Targets) -> Option<NodeId> {
     let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
     for owner in targets.values().flatten() {
@@ -108,44 +108,44 @@ fn common(targets: &Targets) -> Option<NodeId> {
     (2 * count > targets.len()).then_some(node)
 }
 
-fn decode(bytes: &[u8]) -> Result<Targets, DecodeError> {
+fn decode(bytes: &[u8]) -> Result<Targets, RingDecodeError> {
     let rest = &mut strip_format(bytes, FORMAT)?;
     let moves: u32 = read(rest)?;
     if moves > PARTITIONS_MAX {
-        return Err(DecodeError::Damaged);
+        return Err(RingDecodeError::Damaged);
     }
     let length = read::<u64>(rest)?.checked_sub(1);
     let common = match read::<u64>(rest)?.checked_sub(1) {
-        Some(id) => Some(NodeId(u32::try_from(id).map_err(|_| DecodeError::Damaged)?)),
+        Some(id) => Some(NodeId(u32::try_from(id).map_err(|_| RingDecodeError::Damaged)?)),
         None => None,
     };
     let mut last = None;
     let mut targets = Targets::new();
     for _ in 0..moves {
         let step: u16 = read(rest)?;
-        let is_again = last.is_some() && step == 0;
-        let at = last.unwrap_or(0_u16).checked_add(step).filter(|_| !is_again);
-        let partition = Partition(at.ok_or(DecodeError::Damaged)?);
-        last = at;
+        let is_duplicate = last.is_some() && step == 0;
+        let index = last.unwrap_or(0_u16).checked_add(step).filter(|_| !is_duplicate);
+        let partition = Partition(index.ok_or(RingDecodeError::Damaged)?);
+        last = index;
         let length = match length {
             Some(length) => length,
             None => read::<u64>(rest)?,
         };
-        let seat = match common {
+        let slot = match common {
             Some(_) => read::<u64>(rest)?.checked_sub(1),
             None => None,
         };
-        if length > u64::from(REPLICAS_MAX) || seat.is_some_and(|seat| seat >= length) {
-            return Err(DecodeError::Damaged);
+        if length > u64::from(REPLICAS_MAX) || slot.is_some_and(|slot| slot >= length) {
+            return Err(RingDecodeError::Damaged);
         }
         let owner = |index: u64| match common {
-            Some(node) if Some(index) == seat => Ok(node),
+            Some(node) if Some(index) == slot => Ok(node),
             Some(_) | None => Ok(NodeId(read(rest)?)),
         };
-        targets.insert(partition, (0..length).map(owner).collect::<Result<_, DecodeError>>()?);
+        targets.insert(partition, (0..length).map(owner).collect::<Result<_, RingDecodeError>>()?);
     }
     if !rest.is_empty() {
-        return Err(DecodeError::Damaged);
+        return Err(RingDecodeError::Damaged);
     }
     Ok(targets)
 }
@@ -156,8 +156,9 @@ fn write(out: &mut Vec<u8>, number: u64) {
 }
 
 /// Removes a varint from the front of `rest`.
-fn read<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, DecodeError> {
-    let (number, remaining) = postcard::take_from_bytes(rest).map_err(|_| DecodeError::Damaged)?;
+fn read<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, RingDecodeError> {
+    let (number, remaining) =
+        postcard::take_from_bytes(rest).map_err(|_| RingDecodeError::Damaged)?;
     *rest = remaining;
     Ok(number)
 }
@@ -169,61 +170,64 @@ mod tests {
     use super::*;
 
     fn targets(rows: &[(u16, &[u32])]) -> Targets {
-        let row = |(at, ids): &(u16, &[u32])| {
-            (Partition(*at), ids.iter().map(|id| NodeId(*id)).collect())
+        let row = |(index, ids): &(u16, &[u32])| {
+            (Partition(*index), ids.iter().map(|id| NodeId(*id)).collect())
         };
         rows.iter().map(row).collect()
     }
 
-    /// The bytes of some moves, for ever: change one and stored entries are lost. A new form gets a
-    /// new first byte.
+    /// The encoding must not change, or stored entries become unreadable. A new encoding needs a
+    /// new format number.
     #[test]
-    fn golden_bytes() {
+    fn encoding_matches_golden_bytes() {
         let check = |rows: &[(u16, &[u32])], bytes: &[u8]| {
             assert_eq!(encode(&targets(rows)), bytes, "{rows:?}");
             assert_eq!(decode(bytes), Ok(targets(rows)));
         };
         check(&[], &[1, 0, 0, 0]);
-        // n9 joins: in the second seat, in the first one, and once not at all
+        // n9 joins in the second slot, in the first slot, and not at all in the third move.
         let join: &[(u16, &[u32])] = &[(3, &[1, 9, 2]), (4, &[9, 3, 4]), (300, &[5, 6, 7])];
         check(join, &[1, 3, 4, 10, 3, 2, 1, 2, 1, 1, 3, 4, 0xa8, 2, 0, 5, 6, 7]);
-        // nobody is in most of them, and the rows differ in length
+        // There is no common node, and the owner lists differ in length.
         check(&[(0, &[1, 2]), (1, &[3])], &[1, 2, 0, 0, 0, 2, 1, 2, 1, 1, 3]);
     }
 
-    /// What is no moves is refused: cut short, too long, twice the same partition, seats beyond the
-    /// row, more than there can be.
+    /// Truncated input, trailing bytes, duplicate partitions, out-of-range slots and excessive
+    /// counts are rejected.
     #[test]
-    fn damaged_bytes() {
+    fn malformed_bytes_are_rejected() {
         let good = encode(&targets(&[(3, &[1, 9, 2]), (4, &[9, 1, 3])]));
         for length in 0..good.len() {
-            assert_eq!(decode(&good[..length]), Err(DecodeError::Damaged), "{length}");
+            assert_eq!(decode(&good[..length]), Err(RingDecodeError::Damaged), "{length}");
         }
-        assert_eq!(decode(&[&good[..], &[0]].concat()), Err(DecodeError::Damaged));
-        assert_eq!(decode(&[&[2], &good[1..]].concat()), Err(DecodeError::Format { format: 2 }));
+        assert_eq!(decode(&[&good[..], &[0]].concat()), Err(RingDecodeError::Damaged));
+        assert_eq!(
+            decode(&[&[2], &good[1..]].concat()),
+            Err(RingDecodeError::Format { format: 2 })
+        );
         for bad in [
             &[1, 2, 2, 0, 3, 1, 0, 1][..],                     // partition 3 twice
-            &[1, 1, 2, 2, 3, 2, 1],                            // the second seat of one
+            &[1, 1, 2, 2, 3, 2, 1],                            // second slot of a single owner
             &[1, 1, 18, 0, 3],                                 // 17 owners
             &[1, 0xff, 0xff, 0x7f, 2, 0, 1],                   // 2 million moves
             &[1, 1, 2, 0xff, 0xff, 0xff, 0xff, 0xff, 1, 0, 1], // an id of 40 bits
             &[1, 2, 2, 0, 0xff, 0xff, 3, 1, 1, 1],             // partition 65,536
         ] {
-            assert_eq!(decode(bad), Err(DecodeError::Damaged), "{bad:?}");
+            assert_eq!(decode(bad), Err(RingDecodeError::Damaged), "{bad:?}");
         }
         for index in 0..good.len() {
             for bit in 0..8 {
                 let mut damaged = good.clone();
                 damaged[index] ^= 1 << bit;
-                let _ = decode(&damaged); // something or nothing, and no panic
+                let _ = decode(&damaged); // may succeed or fail, but must not panic
             }
         }
     }
 
     proptest! {
-        /// Whatever a command may name reads back, also what no view would take.
+        /// Any targets survive a round trip, including those that a view would reject.
         #[test]
-        fn any_targets_read_back(
+        fn arbitrary_targets_round_trip(
             rows in prop::collection::btree_map(
                 any::<u16>(),
                 prop::collection::vec(prop_oneof![0..4_u32, any::<u32>()], 0..=16),
@@ -232,7 +236,7 @@ mod tests {
         ) {
             let targets: Targets = rows
                 .into_iter()
-                .map(|(at, ids)| (Partition(at), ids.into_iter().map(NodeId).collect()))
+                .map(|(index, ids)| (Partition(index), ids.into_iter().map(NodeId).collect()))
                 .collect();
             prop_assert_eq!(decode(&encode(&targets)), Ok(targets));
         }

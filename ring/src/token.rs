@@ -1,4 +1,4 @@
-//! From a key to its partition.
+//! Maps keys to tokens and partitions.
 //!
 //! ```text
 //! bucket, key ──blake3──▶ Token (u64)
@@ -13,23 +13,24 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Where a key lies on the ring: a hash over its bucket and its name.
+/// The position of a key on the ring: a hash of its bucket and key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Token(pub u64);
 
 impl Token {
-    /// The token of a key: the first 8 bytes, big endian, of blake3 over the length of `bucket`
-    /// (u32, little endian), `bucket`, the length of `key` (likewise), `key`.
+    /// Computes the token of a key: the first 8 bytes (big endian) of the BLAKE3 hash of `bucket`
+    /// and `key`, each prefixed with its length (u32, little endian).
     ///
-    /// The lengths keep ("ab", "c") and ("a", "bc") apart.
+    /// The length prefixes distinguish ("ab", "c") from ("a", "bc").
     ///
     /// # Panics
-    /// If either is 4 GiB or longer. The limits on the wire are far below.
+    /// If either is 4 GiB or longer. The protocol limits are far lower.
     #[must_use]
-    pub fn of(bucket: &[u8], key: &[u8]) -> Token {
+    pub fn for_key(bucket: &[u8], key: &[u8]) -> Token {
         let mut hasher = blake3::Hasher::new();
         for part in [bucket, key] {
-            let length = u32::try_from(part.len()).expect("the wire's limits keep names short");
+            let length =
+                u32::try_from(part.len()).expect("the protocol limits the length of names");
             hasher.update(&length.to_le_bytes());
             hasher.update(part);
         }
@@ -39,12 +40,12 @@ impl Token {
     }
 }
 
-/// One of the equal parts of the ring, counted from 0: the unit of placement, moves and repair.
+/// An equal-sized token range, numbered from 0. It is the unit of placement, movement and repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Partition(pub u16);
 
 impl Partition {
-    /// The place of this partition in a table with one entry per partition.
+    /// Returns the index of this partition in a per-partition table.
     #[must_use]
     pub fn index(self) -> usize {
         usize::from(self.0)
@@ -57,11 +58,11 @@ impl fmt::Display for Partition {
     }
 }
 
-/// Into how many partitions the ring is cut: a power of two from 1 to 65,536, default 1024.
+/// The number of partitions: a power of two from 1 to 65,536, by default 1024.
 ///
-/// Fixed when the cluster is created. Choose at least 64 partition replicas per node of the largest
-/// cluster you plan: more partitions spread load more evenly and move in smaller pieces; fewer cost
-/// less memory and fewer trees to compare.
+/// It is fixed when the cluster is created. Choose at least 64 partition replicas per node of the
+/// largest planned cluster. More partitions spread load more evenly and move in smaller pieces;
+/// fewer need less memory and fewer Merkle tree comparisons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub struct Partitions {
@@ -69,7 +70,7 @@ pub struct Partitions {
 }
 
 impl Partitions {
-    /// What a cluster gets that does not ask: 1024.
+    /// The default of 1024 partitions.
     pub const DEFAULT: Partitions = Partitions { bits: 10 };
 
     /// Checks that `count` is a power of two from 1 to 65,536.
@@ -81,37 +82,37 @@ impl Partitions {
         Ok(Partitions { bits })
     }
 
-    /// How many there are.
+    /// Returns the number of partitions.
     #[must_use]
     pub fn count(self) -> u32 {
         1 << self.bits
     }
 
-    /// The partition a token lies in: its top bits.
+    /// Returns the partition of a token, given by its top bits.
     #[must_use]
-    pub fn of(self, token: Token) -> Partition {
-        // In two steps, because one partition needs no bits and a shift by 64 does not exist.
+    pub fn for_token(self, token: Token) -> Partition {
+        // Shift in two steps, because a single partition would need an invalid shift by 64.
         let top = (token.0 >> 1) >> (63 - u32::from(self.bits));
         Partition(u16::try_from(top).expect("at most 16 bits are left"))
     }
 
-    /// Every partition, in ring order.
+    /// Returns all partitions in ring order.
     pub fn all(self) -> impl Iterator<Item = Partition> {
         (0..=u16::MAX).map(Partition).take(self.count() as usize)
     }
 
-    /// The highest partition.
+    /// Returns the highest partition.
     pub(crate) fn last(self) -> Partition {
         Partition(u16::try_from(self.count() - 1).expect("at most 65,536 partitions"))
     }
 
-    /// Whether this partition exists. Ask before using a partition that came from outside.
+    /// Returns true if this partition exists. Use it to validate untrusted input.
     #[must_use]
     pub fn contains(self, partition: Partition) -> bool {
         u32::from(partition.0) < self.count()
     }
 
-    /// The lowest token of a partition: where its walk around the ring begins.
+    /// Returns the lowest token of a partition, where its ring walk begins.
     #[must_use]
     pub fn start(self, partition: Partition) -> Token {
         Token((u64::from(partition.0) << (63 - u32::from(self.bits))) << 1)
@@ -138,13 +139,13 @@ impl From<Partitions> for u32 {
     }
 }
 
-/// The number of partitions is refused. The caller chooses another one.
+/// The error for an invalid partition count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{count} partitions: the number must be a power of two from 1 to {PARTITIONS_MAX}")]
+#[error("invalid partition count {count}: must be a power of two from 1 to {PARTITIONS_MAX}")]
 pub struct PartitionsError {
-    /// What was asked for.
+    /// The requested count.
     pub count: u32,
 }
 
-/// A partition is a u16 everywhere, also in stored keys.
+/// Partition numbers are stored as u16 everywhere, including in storage keys.
 pub(crate) const PARTITIONS_MAX: u32 = 1 << 16;

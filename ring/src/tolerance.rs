@@ -1,85 +1,89 @@
-//! What the settings of a request stand for, and how many nodes may fail: known before anything is sent.
+//! The guarantees and fault tolerance implied by quorum settings.
 //!
-//! [`Consistency`] says whether a read sees every write that was acknowledged before it, and why. [`Tolerance`] says how
-//! many nodes may fail for a read, for a write, and without loss of an acknowledged write. All numbers are those of the
-//! worst case: *whichever* so many nodes fail. While a partition moves, what holds must hold in both of its owner sets.
+//! [`Consistency`] states whether a read sees every previously acknowledged write. [`Tolerance`]
+//! states how many nodes may fail without blocking reads, blocking writes or losing an acknowledged
+//! write. All numbers are for the worst-case choice of failed nodes. While a partition moves, they
+//! must hold in both owner sets.
 //!
 //! ```text
 //!   N = 3, five nodes            reads         writes              an acknowledged write survives
-//!   r = w = 2, strict            1 may fail    1 may fail          1 node lost for good
-//!   r = w = 2, sloppy            1 may fail    3 may fail          1 node lost for good
-//!   r = 1, w = 3, strict         2 may fail    none may fail       2 nodes lost for good
+//!   r = w = 2, strict            1 may fail    1 may fail          the loss of 1 node
+//!   r = w = 2, sloppy            1 may fail    3 may fail          the loss of 1 node
+//!   r = 1, w = 3, strict         2 may fail    none may fail       the loss of 2 nodes
 //! ```
 //!
-//! A sloppy write finds fallbacks for owners that are away. A sloppy read asks fallbacks too, but those know of a key only
-//! what was written while an owner was away; so nothing more is certain of it than of a strict one.
+//! A sloppy write uses fallbacks for unreachable owners. A sloppy read also queries fallbacks, but
+//! they hold only the writes made while an owner was unreachable, so it guarantees no more than a
+//! strict read.
 
 use std::fmt;
 
-use crate::{NodeId, Owners, Quorum};
+use crate::{NodeId, PartitionOwners, Quorum};
 
-/// Whether a read sees every write that was acknowledged before it began, or what took its place.
+/// Whether a read sees every write acknowledged before it began, or a successor of that write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Consistency {
-    /// It does: what answers the one and what acknowledges the other have an owner in common.
+    /// The read and write quorums always share an owner.
     Strict {
-        /// Owners that answer a read, at least.
+        /// The minimum number of owners that respond to a read.
         r: u8,
-        /// Owners that acknowledge a write, at least.
+        /// The minimum number of owners that acknowledge a write.
         w: u8,
-        /// Owners that can take part.
+        /// The number of participating owners.
         n: u8,
-        /// Whether that also holds if all nodes lose power at once after the acknowledgement.
-        without_power: bool,
+        /// True if the guarantee survives a cluster-wide power failure after the acknowledgement.
+        after_power_loss: bool,
     },
-    /// It may miss one for a while.
-    Eventual(Because),
+    /// A read may temporarily miss a write.
+    Eventual(EventualReason),
 }
 
-/// Why nothing better than *eventual* is certain.
+/// The reason why only eventual consistency is guaranteed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Because {
-    /// Even if only owners answered, they need not have one in common.
+pub enum EventualReason {
+    /// The quorums need not overlap, even if only owners respond.
     TooFew {
-        /// Answers that a read waits for.
+        /// The number of responses that a read waits for.
         r: u8,
-        /// Acknowledgements that a write waits for.
+        /// The number of acks that a write waits for.
         w: u8,
-        /// Owners that can take part.
+        /// The number of participating owners.
         n: u8,
     },
-    /// Enough answer, but fallbacks may be among them.
+    /// The quorums are large enough, but may include fallbacks.
     FallbacksCount {
-        /// Owners among those that answer a read, at least: pr.
+        /// The minimum number of owners that respond to a read.
         pr: u8,
-        /// Owners among those that acknowledge a write, at least: pw.
+        /// The minimum number of owners that acknowledge a write.
         pw: u8,
-        /// Owners that can take part.
+        /// The number of participating owners.
         n: u8,
     },
 }
 
 impl Consistency {
-    /// Of reads with these settings after writes with those. If they chose a different n the larger one counts.
+    /// Returns the guarantee for these read and write settings. If their n differs, the larger one
+    /// applies.
     #[must_use]
-    pub fn of(read: &Quorum, write: &Quorum) -> Consistency {
+    pub fn for_quorums(read: &Quorum, write: &Quorum) -> Consistency {
         let n = read.n().max(write.n());
         let (r, w) = (read.r(), write.w());
         let (pr, pw) = (read.pr(), write.pw());
-        // of the acknowledgements of owners, those that are fsynced: the others may all be among those that are not
+        // The guaranteed number of fsynced owner acks. In the worst case, all unsynced acks are
+        // from owners.
         let fsynced = (pw + write.dw()).saturating_sub(w);
         if pr + pw > n {
-            Consistency::Strict { r: pr, w: pw, n, without_power: pr + fsynced > n }
+            Consistency::Strict { r: pr, w: pw, n, after_power_loss: pr + fsynced > n }
         } else if r + w > n {
-            Consistency::Eventual(Because::FallbacksCount { pr, pw, n })
+            Consistency::Eventual(EventualReason::FallbacksCount { pr, pw, n })
         } else {
-            Consistency::Eventual(Because::TooFew { r, w, n })
+            Consistency::Eventual(EventualReason::TooFew { r, w, n })
         }
     }
 
-    /// The word for people and JSON.
+    /// Returns the name used in text and JSON output.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn as_str(&self) -> &'static str {
         match self {
             Consistency::Strict { .. } => "strict",
             Consistency::Eventual(_) => "eventual",
@@ -87,62 +91,68 @@ impl Consistency {
     }
 }
 
-/// Why, in one sentence without a full stop.
+/// Explains the guarantee in one sentence without a final period.
 impl fmt::Display for Consistency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Consistency::Strict { r, w, n, without_power } => {
+            Consistency::Strict { r, w, n, after_power_loss } => {
                 write!(
                     f,
-                    "{r} + {w} > {n}: of {n} owners, any {r} that answer a read and any {w} that acknowledged a write have one \
-                     in common"
+                    "{r} + {w} > {n}: among {n} owners, any {r} that answer a read overlap \
+                         with any {w} that acknowledged a write"
                 )?;
-                match without_power {
+                match after_power_loss {
                     true => Ok(()),
                     false => f.write_str(
-                        "; not after a power failure everywhere, which takes what is not fsynced yet (--dw)",
+                        "; except after a cluster-wide power failure, which loses writes \
+                             that are not yet fsynced (--dw)",
                     ),
                 }
             }
-            Consistency::Eventual(Because::TooFew { r, w, n }) => write!(
+            Consistency::Eventual(EventualReason::TooFew { r, w, n }) => write!(
                 f,
-                "r + w = {r} + {w} is not above n = {n}: a read may ask owners that the write has not reached yet"
+                "r + w = {r} + {w} is not above n = {n}: a read may query only owners that \
+                     the write has not reached yet"
             ),
-            Consistency::Eventual(Because::FallbacksCount { pr, pw, n }) => write!(
+            Consistency::Eventual(EventualReason::FallbacksCount { pr, pw, n }) => write!(
                 f,
-                "fallbacks may stand in for owners, and pr + pw = {pr} + {pw} is not above n = {n}: if owners are out of reach, \
-                 a read may miss a write until its hint is delivered (--strict counts owners only)"
+                "fallbacks may substitute for owners, and pr + pw = {pr} + {pw} is not \
+                     above n = {n}: if owners are unreachable, a read may miss a write until its \
+                     hint is delivered (--strict counts owners only)"
             ),
         }
     }
 }
 
-/// How many nodes may fail, whichever they are. None = it cannot be met even now.
+/// The number of arbitrary node failures tolerated. `None` means that the quorum is already
+/// unavailable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Tolerance {
-    /// Nodes that may be out of reach, and a read of any key is answered all the same.
+    /// The number of nodes that may be unreachable while reads of any key still succeed.
     pub read: Option<u8>,
-    /// Nodes that may be out of reach, and a write is acknowledged all the same.
+    /// The number of nodes that may be unreachable while writes still succeed.
     pub write: Option<u8>,
-    /// What an acknowledged write survives.
-    pub loss: Loss,
+    /// The failures that an acknowledged write survives.
+    pub loss: LossTolerance,
 }
 
-/// How many nodes may be lost for good, disks and all, without the loss of a write that was just acknowledged.
+/// The number of nodes that may be lost permanently, including their disks, without losing a write
+/// that was just acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Loss {
-    /// If the others go on running.
+pub struct LossTolerance {
+    /// The number if the other nodes keep running.
     pub running: u8,
-    /// If all nodes lose power at the same moment. None = that alone loses the write: nobody has said that it is fsynced.
-    pub without_power: Option<u8>,
+    /// The number if all nodes also lose power at once. `None` if the power failure alone may lose
+    /// the write, because no fsync was acknowledged.
+    pub after_power_loss: Option<u8>,
 }
 
 impl Tolerance {
-    /// Of a key with these owners, of whom (and of whose fallbacks) some are out of reach already. `fallbacks` counts those
-    /// that can be reached.
+    /// Computes the tolerance for a key with these owners, some of which may already be down.
+    /// `fallbacks` is the number of reachable fallbacks.
     #[must_use]
-    pub fn of(
-        owners: Owners<'_>,
+    pub fn for_owners(
+        owners: PartitionOwners<'_>,
         quorum: &Quorum,
         fallbacks: usize,
         is_down: impl Fn(NodeId) -> bool,
@@ -153,40 +163,40 @@ impl Tolerance {
         let mut read = Some(u8::MAX);
         let mut write = Some(u8::MAX);
         for set in sets(owners) {
-            let here = set.iter().filter(|owner| !is_down(**owner)).count();
-            // those that are away from the other set only may get the fallbacks first
+            let reachable = set.iter().filter(|owner| !is_down(**owner)).count();
+            // Unreachable owners that are only in the other set may use up the fallbacks first.
             let elsewhere = all.iter().filter(|owner| is_down(**owner) && !set.contains(owner));
             let left = fallbacks.saturating_sub(elsewhere.count());
-            let seats = (here + left).min(set.len());
-            read = read.min(beyond(here, quorum.r()));
-            let acks = match seats >= usize::from(quorum.w()) {
-                true => beyond(here + left, quorum.w()),
+            let slots = (reachable + left).min(set.len());
+            read = read.min(spare_count(reachable, quorum.r()));
+            let acks = match slots >= usize::from(quorum.w()) {
+                true => spare_count(reachable + left, quorum.w()),
                 false => None,
             };
             write = write.min(acks);
             if quorum.pw() > 0 {
-                write = write.min(beyond(here, quorum.pw()));
+                write = write.min(spare_count(reachable, quorum.pw()));
             }
         }
-        Tolerance { read, write, loss: Loss::of(owners, quorum) }
+        Tolerance { read, write, loss: LossTolerance::for_owners(owners, quorum) }
     }
 }
 
-impl Loss {
-    fn of(owners: Owners<'_>, quorum: &Quorum) -> Loss {
+impl LossTolerance {
+    fn for_owners(owners: PartitionOwners<'_>, quorum: &Quorum) -> LossTolerance {
         let others = |needed: u8| holders(owners, needed).saturating_sub(1);
-        Loss {
+        LossTolerance {
             running: others(quorum.w()),
-            without_power: (quorum.dw() > 0).then(|| others(quorum.dw())),
+            after_power_loss: (quorum.dw() > 0).then(|| others(quorum.dw())),
         }
     }
 }
 
-/// The fewest nodes that fill so many seats in each set.
-fn holders(owners: Owners<'_>, needed: u8) -> u8 {
+/// Returns the minimum number of distinct nodes that fill `needed` slots in each owner set.
+fn holders(owners: PartitionOwners<'_>, needed: u8) -> u8 {
     match owners {
-        Owners::One(_) => needed,
-        Owners::Joint { old, new } => {
+        PartitionOwners::One(_) => needed,
+        PartitionOwners::Joint { old, new } => {
             let stay = old.iter().filter(|owner| new.contains(owner)).count();
             let stay = u8::try_from(stay).unwrap_or(u8::MAX);
             needed + needed.saturating_sub(stay)
@@ -194,17 +204,17 @@ fn holders(owners: Owners<'_>, needed: u8) -> u8 {
     }
 }
 
-/// How many of these can be missed; none if they are too few already.
-fn beyond(there: usize, needed: u8) -> Option<u8> {
-    let more = there.checked_sub(usize::from(needed))?;
+/// Returns `available - needed`, or `None` if too few nodes are available.
+fn spare_count(available: usize, needed: u8) -> Option<u8> {
+    let more = available.checked_sub(usize::from(needed))?;
     Some(u8::try_from(more).unwrap_or(u8::MAX))
 }
 
-/// When so many owners of each set have answered, if each answers after the time given for it: the `needed`-th smallest of a
-/// set, and the later one of two sets. None if it is known of too few.
+/// Returns the time at which `needed` owners of each set have responded, given each owner's
+/// response time. Returns `None` if too few response times are known.
 #[must_use]
-pub fn when_enough<T: Ord + Copy>(
-    owners: Owners<'_>,
+pub fn quorum_time<T: Ord + Copy>(
+    owners: PartitionOwners<'_>,
     needed: u8,
     time_of: impl Fn(NodeId) -> Option<T>,
 ) -> Option<T> {
@@ -214,14 +224,14 @@ pub fn when_enough<T: Ord + Copy>(
         times.get(usize::from(needed).checked_sub(1)?).copied()
     };
     match owners {
-        Owners::One(set) => nth(set),
-        Owners::Joint { old, new } => Some(nth(old)?.max(nth(new)?)),
+        PartitionOwners::One(set) => nth(set),
+        PartitionOwners::Joint { old, new } => Some(nth(old)?.max(nth(new)?)),
     }
 }
 
-fn sets(owners: Owners<'_>) -> Vec<&[NodeId]> {
+fn sets(owners: PartitionOwners<'_>) -> Vec<&[NodeId]> {
     match owners {
-        Owners::One(set) => vec![set],
-        Owners::Joint { old, new } => vec![old, new],
+        PartitionOwners::One(set) => vec![set],
+        PartitionOwners::Joint { old, new } => vec![old, new],
     }
 }

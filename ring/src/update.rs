@@ -1,64 +1,71 @@
-//! What a node that is behind fetches: the entries it missed, or the whole view.
+//! Updates for a node with an outdated view: the missing log entries, or the full view.
 //!
-//! Views are totally ordered and never change, so any peer that is ahead may serve them. A node one
-//! epoch behind needs a few hundred bytes; one that was away for long gets the view itself.
+//! Views are immutable and totally ordered, so any peer with a newer view can serve an update. A
+//! node that is one epoch behind needs a few hundred bytes; a node that is far behind receives the
+//! full view.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, Entry, Epoch, Rejected, View, bounded};
+use crate::{Epoch, MembershipCommand, MembershipEntry, Rejected, View, bounded};
 
-/// The way from an older view to a newer one.
+/// The data needed to advance from an older view to a newer one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Update {
-    /// Far behind: all of it.
+pub enum ViewUpdate {
+    /// The full view, for a node that is far behind.
     View(Box<View>),
-    /// A little behind: what was missed, oldest first. Empty for one that is not behind.
-    Entries(#[serde(deserialize_with = "bounded::list::<_, _, ENTRIES_MAX>")] Vec<Entry>),
+    /// The missing entries, oldest first. Empty if the node is up to date.
+    Entries(#[serde(deserialize_with = "bounded::list::<_, _, ENTRIES_MAX>")] Vec<MembershipEntry>),
 }
 
-/// Most entries in one update. More would seldom be smaller than a view, and a node applies them
-/// one after the other.
+/// The maximum number of entries in one update. More entries would rarely be smaller than a view,
+/// and they must be applied sequentially.
 const ENTRIES_MAX: usize = 64;
 
-/// How much smaller than the view the entries must be. They cost the receiver more to follow.
-const TIMES_SMALLER: usize = 4;
+/// The factor by which entries must be smaller than the view, since they cost more to apply.
+const MIN_SIZE_RATIO: usize = 4;
 
-impl Update {
-    /// What brings a node that has the view of epoch `have` up to this one. `log` knows recent
-    /// entries by the epoch they make; where it has forgotten one, or many are missing, or they are
-    /// large, the answer is the view.
-    pub fn since(view: &View, log: impl Fn(Epoch) -> Option<Entry>, have: Epoch) -> Update {
+impl ViewUpdate {
+    /// Returns the update from epoch `have` to `view`. `log` looks up a recent entry by its epoch.
+    /// Returns the full view if an entry is unavailable or the entries are too many or too large.
+    pub fn since(
+        view: &View,
+        log: impl Fn(Epoch) -> Option<MembershipEntry>,
+        have: Epoch,
+    ) -> ViewUpdate {
         let missing = view.epoch().0.saturating_sub(have.0);
-        let whole = || Update::View(Box::new(view.clone()));
+        let full_view = || ViewUpdate::View(Box::new(view.clone()));
         if missing > ENTRIES_MAX as u64 || have == Epoch(0) {
-            return whole();
+            return full_view();
         }
-        let entries: Option<Vec<Entry>> =
+        let entries: Option<Vec<MembershipEntry>> =
             (1..=missing).map(|step| log(Epoch(have.0 + step))).collect();
-        let most = view.partitions().count() as usize / TIMES_SMALLER;
+        let max_partitions = view.partitions().count() as usize / MIN_SIZE_RATIO;
         match entries {
-            Some(entries) if entries.iter().map(Entry::places).sum::<usize>() <= most.max(64) => {
-                Update::Entries(entries)
+            Some(entries)
+                if entries.iter().map(MembershipEntry::partition_count).sum::<usize>()
+                    <= max_partitions.max(64) =>
+            {
+                ViewUpdate::Entries(entries)
             }
-            Some(_) | None => whole(),
+            Some(_) | None => full_view(),
         }
     }
 }
 
 impl View {
-    /// The view that the update leads to. What it says of this epoch and earlier ones is skipped, so
-    /// the same update may come twice, and late.
+    /// Applies an update and returns the resulting view. Entries up to the current epoch are
+    /// skipped, so duplicate and delayed updates are harmless.
     ///
     /// # Errors
-    /// It does not fit: ask again, and say which epoch this view has.
-    pub fn follow(&self, update: &Update) -> Result<View, FollowError> {
+    /// The update does not apply to this view. The caller should request a new one for this epoch.
+    pub fn follow(&self, update: &ViewUpdate) -> Result<View, FollowError> {
         match update {
-            Update::View(view) if view.cluster() != self.cluster() => {
+            ViewUpdate::View(view) if view.cluster() != self.cluster() => {
                 Err(FollowError::OtherCluster)
             }
-            Update::View(view) if view.epoch() > self.epoch() => Ok((**view).clone()),
-            Update::View(_) => Ok(self.clone()),
-            Update::Entries(entries) => {
+            ViewUpdate::View(view) if view.epoch() > self.epoch() => Ok((**view).clone()),
+            ViewUpdate::View(_) => Ok(self.clone()),
+            ViewUpdate::Entries(entries) => {
                 let mut view = self.clone();
                 for entry in entries.iter().filter(|entry| entry.epoch > self.epoch()) {
                     if entry.epoch.0 != view.epoch().0 + 1 {
@@ -69,53 +76,56 @@ impl View {
                     view.advance(entry)
                         .map_err(|rejected| FollowError::Diverged { epoch, rejected })?;
                 }
-                view.check().expect("commands leave a view as it must be");
+                view.check().expect("commands must leave the view valid");
                 Ok(view)
             }
         }
     }
 }
 
-impl Entry {
-    /// Partitions it names: what its size depends on.
-    fn places(&self) -> usize {
+impl MembershipEntry {
+    /// Returns the number of partitions in the entry, as a measure of its size.
+    fn partition_count(&self) -> usize {
         match &self.command {
-            Command::Change { moves, .. } => moves.len(),
-            Command::Begin { partitions } => partitions.len(),
-            Command::Finish { partitions } => partitions.len(),
-            Command::Invite { .. }
-            | Command::Register { .. }
-            | Command::Cancel
-            | Command::Retire { .. }
-            | Command::Incarnation { .. }
-            | Command::Voters { .. }
-            | Command::Recovered { .. }
-            | Command::Readdress { .. } => 1,
+            MembershipCommand::Change { moves, .. } => moves.len(),
+            MembershipCommand::Begin { partitions } => partitions.len(),
+            MembershipCommand::Finish { partitions } => partitions.len(),
+            MembershipCommand::Invite { .. }
+            | MembershipCommand::Register { .. }
+            | MembershipCommand::Cancel
+            | MembershipCommand::Retire { .. }
+            | MembershipCommand::Incarnation { .. }
+            | MembershipCommand::Voters { .. }
+            | MembershipCommand::Recovered { .. }
+            | MembershipCommand::Readdress { .. } => 1,
         }
     }
 }
 
-/// An update that does not fit. The view stays as it was.
+/// The reason why an update could not be applied. The view is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FollowError {
-    /// From somewhere else.
-    #[error("an update of another cluster")]
+    /// The update belongs to another cluster.
+    #[error("the view update belongs to another cluster")]
     OtherCluster,
-    /// Entries are missing: ask for those since `have`.
-    #[error("at epoch {have}, and the next entry makes epoch {next}")]
+    /// Entries are missing. The caller should request the entries after `have`.
+    #[error(
+        "gap in the view update: the view is at epoch {have}, but the next entry is for \
+             epoch {next}"
+    )]
     Gap {
-        /// How far we came.
+        /// The last epoch that was applied.
         have: Epoch,
-        /// What comes next.
+        /// The epoch of the next entry in the update.
         next: Epoch,
     },
-    /// The sender's log is not ours, or one of the two applied it wrong. Nothing mends this but the
-    /// whole view.
-    #[error("the entry for epoch {epoch} does not fit this view: {rejected}")]
+    /// The sender has a different log, or one of the two nodes applied it incorrectly. Only a full
+    /// view can resolve this.
+    #[error("cannot apply the entry for epoch {epoch} to this view: {rejected}")]
     Diverged {
-        /// What it makes.
+        /// The epoch of the entry.
         epoch: Epoch,
-        /// Why not.
+        /// The reason why the entry was rejected.
         rejected: Rejected,
     },
 }

@@ -1,9 +1,9 @@
-//! What the whole cluster agrees on at one epoch: members, partitions, owners, moves.
+//! The cluster state at one epoch: members, partitions, owners and moves.
 //!
-//! A view never changes. A membership change makes the next one, one epoch up, and whoever holds an
-//! older one fetches it. The table of owners is part of the view and travels with it: a newer
-//! version of this crate may plan differently, and must not see other owners than the node beside
-//! it. What comes from outside is checked before it is a [`View`].
+//! A view is immutable. A membership change produces the view of the next epoch, which nodes with
+//! an older view then fetch. The owner table is stored in the view instead of being recomputed,
+//! because different versions of the planner must not disagree about owners. A deserialized
+//! [`View`] is always validated.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use crate::{
     ClusterId, Epoch, Member, MemberState, NodeId, Partition, Partitions, Preference, Token,
 };
 
-/// The cluster at one epoch.
+/// The membership and partition ownership of the cluster at one epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
     pub(crate) cluster: ClusterId,
@@ -27,24 +27,23 @@ pub struct View {
     pub(crate) partitions: Partitions,
     pub(crate) replicas: u8,
     pub(crate) bucket_n: u8,
-    /// By id, ascending.
+    /// Sorted by ID.
     pub(crate) members: Vec<Member>,
-    pub(crate) removed: Vec<Removed>,
+    pub(crate) removed: Vec<RemovedMember>,
     pub(crate) invitations: Vec<Invitation>,
     pub(crate) voters: Vec<NodeId>,
-    /// One entry per partition, each with its owners in their order.
+    /// The ordered owners of each partition.
     pub(crate) owners: Vec<Vec<NodeId>>,
     /// One entry per partition.
     pub(crate) last_changed: Vec<Epoch>,
-    pub(crate) moves: BTreeMap<Partition, Move>,
+    pub(crate) moves: BTreeMap<Partition, PartitionMove>,
     pub(crate) wanted: BTreeMap<Partition, Vec<NodeId>>,
-    /// Follows from the members; not part of the document.
+    /// Derived from the members and not serialized.
     pub(crate) preference: Preference,
 }
 
 impl View {
-    /// The first view of a new cluster, epoch 1, with what its operator should know about the
-    /// placement.
+    /// Creates the view of a new cluster at epoch 1, and returns it with any placement warnings.
     pub fn create(
         cluster: ClusterId,
         partitions: Partitions,
@@ -60,7 +59,7 @@ impl View {
             partitions,
             replicas,
             bucket_n: replicas,
-            voters: first_voters(&members),
+            voters: initial_voters(&members),
             members,
             removed: Vec::new(),
             invitations: Vec::new(),
@@ -73,31 +72,31 @@ impl View {
         Ok((view, placement.warnings))
     }
 
-    /// What the operator should know about the placement of these members, as the planner would
-    /// say it. About as costly as a plan without moves: 0.1 s for 1000 nodes.
+    /// Returns the planner's warnings for the current members. This costs about as much as a plan
+    /// without moves: 0.1 s for 1000 nodes.
     #[must_use]
     pub fn warnings(&self) -> Vec<PlacementWarning> {
         let members: Vec<Member> = self.eligible().cloned().collect();
         placement::warnings(&members, self.partitions, self.replicas, &self.owners)
-            .expect("members and tables of a view were checked")
+            .expect("a view has valid members and tables")
     }
 
-    /// Which cluster this is a view of.
+    /// Returns the cluster ID.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Which view this is. Of two views the one with the higher epoch is newer.
+    /// Returns the epoch. A higher epoch means a newer view.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// The same view with members at other addresses, as far as any are given: a cluster that was restored on other machines.
-    /// Nobody else moves.
+    /// Returns a copy with new addresses for the members for which `address` returns one. Used to
+    /// restore a cluster on other machines.
     #[must_use]
-    pub fn at(&self, address: impl Fn(NodeId) -> Option<SocketAddr>) -> View {
+    pub fn with_addresses(&self, address: impl Fn(NodeId) -> Option<SocketAddr>) -> View {
         let mut moved = self.clone();
         for member in &mut moved.members {
             member.address = address(member.id).unwrap_or(member.address);
@@ -105,109 +104,113 @@ impl View {
         moved
     }
 
-    /// Into how many parts the ring is cut.
+    /// Returns the partition count.
     #[must_use]
     pub fn partitions(&self) -> Partitions {
         self.partitions
     }
 
-    /// How many owners each partition has, or will have when all moves are done.
+    /// Returns the number of owners per partition once all moves have completed.
     #[must_use]
     pub fn replicas(&self) -> u8 {
         self.replicas
     }
 
-    /// How many copies the default bucket keeps: the replicas the cluster was created with. Keys lie
-    /// under a name that contains it, so it never changes.
+    /// Returns the replication factor of the default bucket, which is the cluster's initial replica
+    /// count. It is part of the bucket's storage keys, so it never changes.
     #[must_use]
     pub fn bucket_n(&self) -> u8 {
         self.bucket_n
     }
 
-    /// Members of former times. Their ids are never given again.
+    /// Returns the removed members. Their IDs are never reused.
     #[must_use]
-    pub fn removed(&self) -> &[Removed] {
+    pub fn removed(&self) -> &[RemovedMember] {
         &self.removed
     }
 
-    /// Since when a node is gone for ever, if it is.
+    /// Returns the epoch in which a node was removed, if it was.
     #[must_use]
     pub fn removed_since(&self, id: NodeId) -> Option<Epoch> {
-        self.removed.iter().find(|gone| gone.id == id).map(|gone| gone.epoch)
+        self.removed
+            .iter()
+            .find(|removed_node| removed_node.id == id)
+            .map(|removed_node| removed_node.epoch)
     }
 
-    /// Who may still register.
+    /// Returns the open invitations.
     #[must_use]
     pub fn invitations(&self) -> &[Invitation] {
         &self.invitations
     }
 
-    /// Who votes on the membership log, ascending.
+    /// Returns the voters of the membership log in ascending order.
     #[must_use]
     pub fn voters(&self) -> &[NodeId] {
         &self.voters
     }
 
-    /// Moves that have been decided and not begun: the owners that partitions shall have.
+    /// Returns the target owners of the moves that are scheduled but not started.
     #[must_use]
     pub fn wanted(&self) -> &BTreeMap<Partition, Vec<NodeId>> {
         &self.wanted
     }
 
-    /// All members, by id.
+    /// Returns all members, sorted by ID.
     #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// The member of that name, if it is one.
+    /// Returns the member with this ID.
     #[must_use]
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         let index = self.members.binary_search_by_key(&id, |member| member.id).ok()?;
         Some(&self.members[index])
     }
 
-    /// The partition a token lies in.
+    /// Returns the partition of a token.
     #[must_use]
     pub fn partition(&self, token: Token) -> Partition {
-        self.partitions.of(token)
+        self.partitions.for_token(token)
     }
 
-    /// Who owns a partition now: one set, or two while it moves. An array index.
+    /// Returns the current owners of a partition: one set, or two while it moves. This is a table
+    /// lookup.
     ///
     /// # Panics
     /// If the partition does not exist; see [`Partitions::contains`].
     #[must_use]
-    pub fn owners(&self, partition: Partition) -> Owners<'_> {
+    pub fn owners(&self, partition: Partition) -> PartitionOwners<'_> {
         let owners = &self.owners[partition.index()];
         match self.moves.get(&partition) {
-            None => Owners::One(owners),
-            Some(Move { target }) => Owners::Joint { old: owners, new: target },
+            None => PartitionOwners::One(owners),
+            Some(PartitionMove { target }) => PartitionOwners::Joint { old: owners, new: target },
         }
     }
 
-    /// Those of some owners, in either set, that were not declared dead: whoever else can be asked about a key.
+    /// Returns the owners in either set that have not been declared dead.
     #[must_use]
-    pub fn living(&self, owners: Owners<'_>) -> Vec<NodeId> {
+    pub fn live_owners(&self, owners: PartitionOwners<'_>) -> Vec<NodeId> {
         let is_dead = |node: &NodeId| {
             self.member(*node).is_some_and(|member| member.state == MemberState::Dead)
         };
-        let mut living = owners.all();
-        living.retain(|node| !is_dead(node));
-        living
+        let mut live_owners = owners.all();
+        live_owners.retain(|node| !is_dead(node));
+        live_owners
     }
 
-    /// All nodes in the order of the ring from this partition on: who stands in when owners are out
-    /// of reach.
+    /// Returns all nodes in ring order from this partition, which is the order in which fallbacks
+    /// are tried.
     ///
-    /// Owners are among them; skip those that were asked already. The walk goes on as far as it is
-    /// asked for, some points of the ring for each node.
+    /// The result includes the owners, so the caller must skip nodes that it has already contacted.
+    /// The iterator is lazy and visits a few ring points per node.
     pub fn preference(&self, partition: Partition) -> impl Iterator<Item = NodeId> + '_ {
         self.preference.order(partition)
     }
 
-    /// The epoch in which the partition's owners, or its move, last changed, or one of its owners has
-    /// lost its memory. Requests planned before it are stale.
+    /// Returns the last epoch in which the partition's owners or move changed, or one of its owners
+    /// lost data. Requests planned before that epoch are stale.
     ///
     /// # Panics
     /// If the partition does not exist; see [`Partitions::contains`].
@@ -216,67 +219,71 @@ impl View {
         self.last_changed[partition.index()]
     }
 
-    /// Partitions that no change under way brings to as many owners as there should be, all of them members that stay: what a
-    /// change leaves that was cancelled. They are read and written as ever; a [`Wish::Rebalance`](crate::Wish) ends it.
+    /// Returns the number of partitions that will not have `replicas` active owners after all
+    /// pending moves, as happens after a cancelled change. They remain readable and writable, and a
+    /// [`TopologyChange::Rebalance`](crate::TopologyChange) corrects their placement.
     #[must_use]
-    pub fn left_over(&self) -> usize {
-        let is_left_over = |partition: &Partition| {
-            let last =
-                self.wanted.get(partition).map_or_else(|| self.settled(*partition), Vec::as_slice);
+    pub fn misplaced_count(&self) -> usize {
+        let is_misplaced = |partition: &Partition| {
+            let last = self
+                .wanted
+                .get(partition)
+                .map_or_else(|| self.target_owners(*partition), Vec::as_slice);
             last.len() != usize::from(self.replicas)
                 || last.iter().any(|owner| {
                     self.member(*owner).is_none_or(|member| member.state != MemberState::Active)
                 })
         };
-        self.partitions.all().filter(is_left_over).count()
+        self.partitions.all().filter(is_misplaced).count()
     }
 
-    /// The partitions that are on their way to other owners.
+    /// Returns the active moves.
     #[must_use]
-    pub fn moves(&self) -> &BTreeMap<Partition, Move> {
+    pub fn moves(&self) -> &BTreeMap<Partition, PartitionMove> {
         &self.moves
     }
 }
 
-/// A member of former times.
+/// A member that has been removed permanently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Removed {
-    /// Who it was.
+pub struct RemovedMember {
+    /// The node ID.
     pub id: NodeId,
     /// Its last incarnation.
     pub incarnation: u32,
-    /// Since when it is gone.
+    /// The epoch of its removal.
     pub epoch: Epoch,
 }
 
-/// Leave for one node to register.
+/// Permission for one node to register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Invitation {
-    /// What the node shows.
+    /// The random value that the joining node presents.
     pub id: [u8; 16],
-    /// The id kept for it.
+    /// The ID reserved for the node.
     pub node: NodeId,
-    /// Milliseconds since 1970 after which it is void.
+    /// The expiry time in milliseconds since the Unix epoch.
     pub expires_ms: u64,
 }
 
-/// A partition between two owner sets, the `joint` stage of `old → joint → new`.
+/// An active move: the `joint` stage of `old → joint → new`, with two owner sets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Move {
-    /// Its owners once the move is done, in their order.
+pub struct PartitionMove {
+    /// The ordered owners after the move.
     #[serde(deserialize_with = "bounded::owners")]
     pub target: Vec<NodeId>,
 }
 
-/// One set of owners. Up to four lie in place: each request needs such sets, and they would be half of the memory that it asks for.
+/// A set of owners. Up to four are stored inline, because these sets would otherwise account for
+/// half of a request's allocations.
 pub type OwnerSet = SmallVec<[NodeId; 4]>;
 
-/// The owners of a partition, in their order.
+/// The ordered owners of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Owners<'a> {
-    /// The usual case.
+pub enum PartitionOwners<'a> {
+    /// The partition is not moving.
     One(&'a [NodeId]),
-    /// While the partition moves: reads and writes must win their quorum in both.
+    /// The partition is moving. Reads and writes need a quorum in both sets.
     Joint {
         /// The owners before the move.
         old: &'a [NodeId],
@@ -285,66 +292,69 @@ pub enum Owners<'a> {
     },
 }
 
-impl<'a> Owners<'a> {
-    /// The sets in each of which a quorum is needed: one, or two while the partition moves.
+impl<'a> PartitionOwners<'a> {
+    /// Returns the sets that each require a quorum: one, or two while the partition moves.
     #[must_use]
     pub fn sets(self) -> SmallVec<[OwnerSet; 1]> {
         match self {
-            Owners::One(set) => SmallVec::from([set.into()]),
-            Owners::Joint { old, new } => SmallVec::from_vec(vec![old.into(), new.into()]),
+            PartitionOwners::One(set) => SmallVec::from([set.into()]),
+            PartitionOwners::Joint { old, new } => SmallVec::from_vec(vec![old.into(), new.into()]),
         }
     }
 
-    /// The first `n` of each set: those who hold the keys of a bucket with that N.
+    /// Returns the first `n` owners of each set, which store the keys of a bucket with that N.
     #[must_use]
-    pub fn first(self, n: u8) -> Owners<'a> {
+    pub fn first(self, n: u8) -> PartitionOwners<'a> {
         let cut = |set: &'a [NodeId]| &set[..set.len().min(usize::from(n))];
         match self {
-            Owners::One(set) => Owners::One(cut(set)),
-            Owners::Joint { old, new } => Owners::Joint { old: cut(old), new: cut(new) },
+            PartitionOwners::One(set) => PartitionOwners::One(cut(set)),
+            PartitionOwners::Joint { old, new } => {
+                PartitionOwners::Joint { old: cut(old), new: cut(new) }
+            }
         }
     }
 
-    /// The least N of which a bucket's keys are held by this node, if it is an owner: its place among the owners, in the
-    /// set in which it stands further ahead.
+    /// Returns the smallest N for which this node stores a bucket's keys: its lowest 1-based
+    /// position in either set. Returns `None` if it is not an owner.
     #[must_use]
-    pub fn from_n(self, node: NodeId) -> Option<u8> {
-        let place = |set: &[NodeId]| set.iter().position(|owner| *owner == node);
-        let place = match self {
-            Owners::One(set) => place(set),
-            Owners::Joint { old, new } => match (place(old), place(new)) {
+    pub fn min_n(self, node: NodeId) -> Option<u8> {
+        let position_in = |set: &[NodeId]| set.iter().position(|owner| *owner == node);
+        let position = match self {
+            PartitionOwners::One(set) => position_in(set),
+            PartitionOwners::Joint { old, new } => match (position_in(old), position_in(new)) {
                 (Some(before), Some(after)) => Some(before.min(after)),
                 (before, after) => before.or(after),
             },
         };
-        place.map(|place| u8::try_from(place + 1).expect("a partition has at most 16 owners"))
+        position
+            .map(|position| u8::try_from(position + 1).expect("a partition has at most 16 owners"))
     }
 
-    /// How many owners there are in the larger set. Buckets with a greater N are held by all of them.
+    /// Returns the size of the larger set. A bucket with a greater N is stored on all owners.
     #[must_use]
-    pub fn most(self) -> u8 {
-        let most = match self {
-            Owners::One(set) => set.len(),
-            Owners::Joint { old, new } => old.len().max(new.len()),
+    pub fn max_len(self) -> u8 {
+        let len = match self {
+            PartitionOwners::One(set) => set.len(),
+            PartitionOwners::Joint { old, new } => old.len().max(new.len()),
         };
-        u8::try_from(most).expect("a partition has at most 16 owners")
+        u8::try_from(len).expect("a partition has at most 16 owners")
     }
 
-    /// Whether the node is an owner, in either set.
+    /// Returns true if the node is in either set.
     #[must_use]
     pub fn contains(self, node: NodeId) -> bool {
         match self {
-            Owners::One(set) => set.contains(&node),
-            Owners::Joint { old, new } => old.contains(&node) || new.contains(&node),
+            PartitionOwners::One(set) => set.contains(&node),
+            PartitionOwners::Joint { old, new } => old.contains(&node) || new.contains(&node),
         }
     }
 
-    /// Every owner once, the old ones first.
+    /// Returns each owner once, with the old owners first.
     #[must_use]
     pub fn all(self) -> Vec<NodeId> {
         match self {
-            Owners::One(set) => set.to_vec(),
-            Owners::Joint { old, new } => {
+            PartitionOwners::One(set) => set.to_vec(),
+            PartitionOwners::Joint { old, new } => {
                 let joining = new.iter().filter(|node| !old.contains(node));
                 old.iter().chain(joining).copied().collect()
             }
@@ -352,18 +362,18 @@ impl<'a> Owners<'a> {
     }
 }
 
-/// Who votes in a new cluster: up to five, an odd number, spread over the zones.
-fn first_voters(members: &[Member]) -> Vec<NodeId> {
-    let most = voters::seats(members.len());
+/// Selects the voters of a new cluster: an odd number up to five, spread over the zones.
+fn initial_voters(members: &[Member]) -> Vec<NodeId> {
+    let count = voters::voter_count(members.len());
     let mut per_zone: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for member in members {
         per_zone.entry(&member.zone).or_default().push(member.id);
     }
     let mut voters = Vec::new();
-    for turn in 0.. {
-        let of_turn = per_zone.values().filter_map(|zone| zone.get(turn));
-        voters.extend(of_turn.take(most - voters.len()));
-        if voters.len() == most {
+    for round in 0.. {
+        let candidates = per_zone.values().filter_map(|zone| zone.get(round));
+        voters.extend(candidates.take(count - voters.len()));
+        if voters.len() == count {
             break;
         }
     }

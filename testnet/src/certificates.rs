@@ -1,8 +1,9 @@
-//! Certificates that expire, and are good again.
+//! Expires and renews the certificates of nodes.
 //!
-//! Nothing is pretended. The testnet's authority signs the node's certificate anew, for some seconds; the node finds it and
-//! shows it, as it finds any renewed one; then it is over, and what comes of it comes by itself: peers and clients accept no new
-//! connection with the node. One that began with a former certificate goes on to the end of that one, as ever.
+//! The expiry is real. The testnet's CA reissues the node's certificate with a validity of a few
+//! seconds, and the node loads it like any renewed certificate. After it expires, peers and clients
+//! refuse new connections. A connection established with an earlier certificate continues until
+//! that certificate expires.
 
 use std::{
     path::PathBuf,
@@ -11,137 +12,140 @@ use std::{
 
 use atoll_pki::credentials::{CA, CA_KEY, NODE_CERTIFICATE, NODE_KEY};
 use atoll_ring::NodeId;
-use atoll_transport::{Authority, AuthorityError, Identity, IdentityError, renewal::LOOK_EVERY};
+use atoll_transport::{
+    Authority, AuthorityError, Identity, IdentityError, renewal::RELOAD_INTERVAL,
+};
 
 use crate::{
     credentials,
-    event::{Event, Hear},
+    event::{EventSink, TestnetEvent},
     files::FileError,
-    node::Node,
-    pid_file::Condition,
+    node::TestnetNode,
+    pid_file::ProcessCondition,
     poll,
-    probe::{Probe, ProbeError},
+    probe::{NodeProbe, ProbeError},
     testnet::Testnet,
 };
 
-/// Why a certificate is not what it should have become.
+/// An error from expiring or renewing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    /// Nobody can sign.
-    #[error("the key of the testnet's authority is not there: {}", path.display())]
+    /// The CA's private key is missing.
+    #[error("the testnet's CA key is missing: {}", path.display())]
     NoAuthority {
-        /// Where it should be.
+        /// The expected path of the key.
         path: PathBuf,
     },
-    /// A node that is paused does not look at its files. Nothing was changed.
-    #[error("{node} is paused, and looks at its certificate only when it goes on")]
+    /// A paused node cannot reload its certificate. Nothing was changed.
+    #[error("{node} is paused and cannot reload its certificate")]
     Paused {
         /// The node.
         node: NodeId,
     },
-    /// It did not take what was signed. Its certificate is good again.
-    #[error("{node} has not taken the certificate that was signed for it: {reason}")]
-    NotTaken {
+    /// The node did not load the new certificate. A valid certificate is now in place.
+    #[error("{node} did not load its new certificate: {reason}")]
+    NotLoaded {
         /// The node.
         node: NodeId,
-        /// What it says.
+        /// The cause, as reported by the node.
         reason: String,
     },
-    /// Its time is over, and it is spoken with all the same.
-    #[error("the certificate of {node} has expired, and it still answers")]
-    StillAnswers {
+    /// The node still accepts connections after its certificate has expired.
+    #[error("the certificate of {node} has expired, but the node still accepts connections")]
+    StillReachable {
         /// The node.
         node: NodeId,
     },
-    /// Signing.
+    /// Signing failed.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
-    /// Reading.
+    /// A certificate cannot be loaded.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Asking.
+    /// The status probe cannot be opened.
     #[error(transparent)]
     Probe(#[from] ProbeError),
-    /// A pid file.
+    /// A PID file cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
 }
 
-/// Lets the certificates of these nodes expire, and comes back when they have: for nodes that run after some seconds. The
-/// testnet's lock must be held.
+/// Makes the certificates of the nodes expire and waits until they have, which takes a few seconds
+/// for running nodes. The testnet's lock must be held.
 ///
 /// # Errors
 /// See [`CertificateError`].
 pub async fn expire(
     testnet: &Testnet,
-    nodes: &[Node],
-    hear: Hear<'_>,
+    nodes: &[TestnetNode],
+    on_event: EventSink<'_>,
 ) -> Result<(), CertificateError> {
     let authority = authority(testnet)?;
     let already = expired(testnet)?;
-    let (mut running, mut fresh) = (Vec::new(), nodes.to_vec());
-    fresh.retain(|node| !already.contains(&node.id));
-    for node in &fresh {
+    let (mut running, mut pending) = (Vec::new(), nodes.to_vec());
+    pending.retain(|node| !already.contains(&node.id));
+    for node in &pending {
         match node.condition()? {
-            Condition::Paused(_) => return Err(CertificateError::Paused { node: node.id }),
-            Condition::Running(_) => running.push(node),
-            Condition::Stopped | Condition::Dead => {}
+            ProcessCondition::Paused(_) => return Err(CertificateError::Paused { node: node.id }),
+            ProcessCondition::Running(_) => running.push(node),
+            ProcessCondition::Stopped | ProcessCondition::Dead => {}
         }
     }
-    let probe = Probe::open(testnet)?;
-    let mut over = SystemTime::now();
-    for node in &fresh {
+    let probe = NodeProbe::open(testnet)?;
+    let mut expiry = SystemTime::now();
+    for node in &pending {
         let runs = running.iter().any(|other| other.id == node.id);
-        let valid = if runs { LAST_TIME } else { Duration::from_secs(1) };
-        over = over.max(authority.renew(&certificate(node), None, valid)?);
+        let valid = if runs { SHORT_VALIDITY } else { Duration::from_secs(1) };
+        expiry = expiry.max(authority.renew(&certificate(node), None, valid)?);
     }
     for node in &running {
-        if let Err(reason) = taken(&probe, node, over).await {
-            for node in &fresh {
-                authority.renew(&certificate(node), None, credentials::VALID)?;
+        if let Err(reason) = wait_until_loaded(&probe, node, expiry).await {
+            for node in &pending {
+                authority.renew(&certificate(node), None, credentials::VALIDITY)?;
             }
-            return Err(CertificateError::NotTaken { node: node.id, reason });
+            return Err(CertificateError::NotLoaded { node: node.id, reason });
         }
     }
-    let whole_last_second = over + Duration::from_secs(1);
-    let left = whole_last_second.duration_since(SystemTime::now()).unwrap_or_default();
+    let end_of_last_second = expiry + Duration::from_secs(1);
+    let left = end_of_last_second.duration_since(SystemTime::now()).unwrap_or_default();
     tokio::time::sleep(left).await;
     for node in &running {
-        if !silent(&probe, node).await {
-            return Err(CertificateError::StillAnswers { node: node.id });
+        if !is_unreachable(&probe, node).await {
+            return Err(CertificateError::StillReachable { node: node.id });
         }
     }
     for node in nodes {
-        hear(Event::CertificateExpired { node: node.id });
+        on_event(TestnetEvent::CertificateExpired { node: node.id });
     }
     Ok(())
 }
 
-/// Makes the certificates of these nodes good again, and waits until those that run show them. The testnet's lock must be held.
+/// Issues valid certificates for the nodes and waits until the running ones use them. The testnet's
+/// lock must be held.
 ///
 /// # Errors
 /// See [`CertificateError`].
 pub async fn renew(
     testnet: &Testnet,
-    nodes: &[Node],
-    hear: Hear<'_>,
+    nodes: &[TestnetNode],
+    on_event: EventSink<'_>,
 ) -> Result<(), CertificateError> {
     let authority = authority(testnet)?;
-    let probe = Probe::open(testnet)?;
+    let probe = NodeProbe::open(testnet)?;
     for node in nodes {
-        authority.renew(&certificate(node), None, credentials::VALID)?;
+        authority.renew(&certificate(node), None, credentials::VALIDITY)?;
     }
     for node in nodes {
-        if let Condition::Running(_) = node.condition()? {
-            let answer = probe.until_ready(node, LOOK_EVERY + ANSWERS_WITHIN).await;
-            answer.map_err(|reason| CertificateError::NotTaken { node: node.id, reason })?;
+        if let ProcessCondition::Running(_) = node.condition()? {
+            let answer = probe.until_ready(node, RELOAD_INTERVAL + RESPONSE_TIMEOUT).await;
+            answer.map_err(|reason| CertificateError::NotLoaded { node: node.id, reason })?;
         }
-        hear(Event::CertificateRenewed { node: node.id });
+        on_event(TestnetEvent::CertificateRenewed { node: node.id });
     }
     Ok(())
 }
 
-/// The nodes whose certificates have expired.
+/// Returns the nodes whose certificates have expired.
 ///
 /// # Errors
 /// A certificate cannot be read.
@@ -155,37 +159,42 @@ pub fn expired(testnet: &Testnet) -> Result<Vec<NodeId>, CertificateError> {
     Ok(expired)
 }
 
-pub(crate) fn has_expired(testnet: &Testnet, node: &Node) -> Result<bool, CertificateError> {
-    let key = node.folder().join(NODE_KEY);
-    let identity = Identity::load(&testnet.folder().join(CA), &certificate(node), &key)?;
+pub(crate) fn has_expired(testnet: &Testnet, node: &TestnetNode) -> Result<bool, CertificateError> {
+    let key = node.dir().join(NODE_KEY);
+    let identity = Identity::load(&testnet.dir().join(CA), &certificate(node), &key)?;
     Ok(identity.expires() < SystemTime::now())
 }
 
 fn authority(testnet: &Testnet) -> Result<Authority, CertificateError> {
-    let path = testnet.folder().join(CA_KEY);
+    let path = testnet.dir().join(CA_KEY);
     if !path.is_file() {
         return Err(CertificateError::NoAuthority { path });
     }
-    Ok(Authority::open(&testnet.folder().join(CA), &path)?)
+    Ok(Authority::open(&testnet.dir().join(CA), &path)?)
 }
 
-fn certificate(node: &Node) -> PathBuf {
-    node.folder().join(NODE_CERTIFICATE)
+fn certificate(node: &TestnetNode) -> PathBuf {
+    node.dir().join(NODE_CERTIFICATE)
 }
 
-/// Waits until a node says that its certificate ends then, or has no time left to say it.
-async fn taken(probe: &Probe, node: &Node, over: SystemTime) -> Result<(), String> {
-    let mut reason = "it did not answer".to_owned();
-    while let Ok(left) = over.duration_since(SystemTime::now()) {
-        match probe.ask(node, left).await {
+/// Waits until the node reports a certificate that expires by `expiry`. Fails once that time has
+/// passed.
+async fn wait_until_loaded(
+    probe: &NodeProbe,
+    node: &TestnetNode,
+    expiry: SystemTime,
+) -> Result<(), String> {
+    let mut reason = "it did not respond".to_owned();
+    while let Ok(left) = expiry.duration_since(SystemTime::now()) {
+        match probe.query_status(node, left).await {
             Ok(status) => {
                 let ends =
                     SystemTime::UNIX_EPOCH + Duration::from_millis(status.certificate_expires_ms);
-                if ends <= over {
+                if ends <= expiry {
                     return Ok(());
                 }
                 reason = match status.certificate_problem.as_str() {
-                    "" => "it shows its former one".to_owned(),
+                    "" => "it still uses its previous certificate".to_owned(),
                     problem => problem.to_owned(),
                 };
             }
@@ -196,10 +205,11 @@ async fn taken(probe: &Probe, node: &Node, over: SystemTime) -> Result<(), Strin
     Err(reason)
 }
 
-/// Whether nobody can connect to a node any more. Clocks and timers are looked at by more than one of us.
-async fn silent(probe: &Probe, node: &Node) -> bool {
-    for _ in 0..TRIES_MAX {
-        if probe.ask(node, Duration::from_secs(1)).await.is_err() {
+/// Returns true if connections to the node fail. Retries, because each process checks the expiry
+/// against the clock independently.
+async fn is_unreachable(probe: &NodeProbe, node: &TestnetNode) -> bool {
+    for _ in 0..MAX_ATTEMPTS {
+        if probe.query_status(node, Duration::from_secs(1)).await.is_err() {
             return true;
         }
         poll::pause().await;
@@ -207,11 +217,11 @@ async fn silent(probe: &Probe, node: &Node) -> bool {
     false
 }
 
-/// How long a certificate is good that shall expire: the node looks at its files within [`LOOK_EVERY`], on a busy machine
-/// somewhat later.
-const LAST_TIME: Duration = Duration::from_secs(6);
+/// The validity of a certificate that is meant to expire. It must exceed [`RELOAD_INTERVAL`], the
+/// node's reload interval, with a margin for a busy machine.
+const SHORT_VALIDITY: Duration = Duration::from_secs(6);
 
-/// How long a node that has looked may take to answer.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+/// Time allowed for a node to respond after it has reloaded its certificate.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-const TRIES_MAX: u32 = 50;
+const MAX_ATTEMPTS: u32 = 50;

@@ -1,4 +1,5 @@
-//! A place for a new testnet: in the home, or where `--dir` says with a link in the home.
+//! Reserves the directory of a testnet: inside the state directory, or at `--dir` with a symlink
+//! from the state directory.
 
 use std::{
     fs, io,
@@ -8,114 +9,124 @@ use std::{
 
 use crate::{
     files::{self, FileError},
-    home::{Home, HomeError},
-    spec::{FILE, Spec, SpecError},
+    spec::{FILE, SpecError, TestnetSpec},
+    state_dir::{StateDir, StateDirError},
     testnet::canonical,
 };
 
-/// Why there is no place.
+/// An error from reserving the directory of a testnet.
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
-    /// The name.
+    /// The name is invalid or its directory is missing.
     #[error(transparent)]
-    Home(#[from] HomeError),
-    /// A folder.
+    StateDir(#[from] StateDirError),
+    /// A file system operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// It lives elsewhere.
-    #[error("--dir {} contradicts where testnet {name} lives: {}", wished.display(), lives.display())]
-    LivesElsewhere {
+    /// The testnet already exists in another directory.
+    #[error("cannot use --dir {}: testnet {name} already exists in {}", requested.display(), actual.display())]
+    DirMismatch {
         /// The testnet.
         name: String,
-        /// What was asked for.
-        wished: PathBuf,
-        /// Where it is.
-        lives: PathBuf,
+        /// The requested directory.
+        requested: PathBuf,
+        /// The testnet's actual directory.
+        actual: PathBuf,
     },
-    /// Another testnet lives there.
-    #[error("--dir {} is where testnet {name} lives", folder.display())]
-    Other {
-        /// The folder.
-        folder: PathBuf,
+    /// The directory belongs to another testnet.
+    #[error("--dir {} already contains testnet {name}", dir.display())]
+    OtherTestnet {
+        /// The directory.
+        dir: PathBuf,
         /// The testnet.
         name: String,
     },
-    /// What is written down there cannot be used.
+    /// The settings in the directory cannot be used.
     #[error(transparent)]
     Spec(#[from] SpecError),
-    /// The folder holds something else, which could get lost when the testnet is removed.
-    #[error("--dir {} is not empty", folder.display())]
+    /// The directory contains other files, which would be deleted with the testnet.
+    #[error("--dir {} is not empty", dir.display())]
     NotEmpty {
-        /// The folder.
-        folder: PathBuf,
+        /// The directory.
+        dir: PathBuf,
     },
 }
 
-/// Makes sure that the folder of a testnet exists and that its name leads there. Gives it without links.
+/// Creates the testnet's directory if necessary, links its name to it, and returns the canonical
+/// path.
 ///
-/// A folder that was claimed before is claimed again: whoever gets its lock goes on with it. One that is not there is no reason
-/// to begin anew: its disk may not be mounted. If it was moved, `wished` says where to.
-pub(crate) fn claim(home: &Home, name: &str, wished: Option<&Path>) -> Result<PathBuf, ClaimError> {
-    let entry = home.entry(name)?;
-    let was_moved =
-        wished.is_some_and(|wished| wished.join(FILE).is_file() && !entry.join(FILE).is_file());
-    if let Some(folder) = home.missing(name)
+/// Claiming the same directory again succeeds; the testnet's lock serializes its use. A registered
+/// directory that is missing is an error, because its disk may be unmounted. If it was moved,
+/// `requested` gives the new location.
+pub(crate) fn claim(
+    state_dir: &StateDir,
+    name: &str,
+    requested: Option<&Path>,
+) -> Result<PathBuf, ClaimError> {
+    let entry = state_dir.entry(name)?;
+    let was_moved = requested
+        .is_some_and(|requested| requested.join(FILE).is_file() && !entry.join(FILE).is_file());
+    if let Some(dir) = state_dir.missing(name)
         && !was_moved
     {
-        return Err(HomeError::Missing { name: name.to_owned(), folder }.into());
+        return Err(StateDirError::Missing { name: name.to_owned(), dir }.into());
     }
-    let Some(wished) = wished else {
-        files::make_folder(&entry)?;
+    let Some(requested) = requested else {
+        files::create_private_dir(&entry)?;
         return Ok(canonical(&entry)?);
     };
     if was_moved {
-        check_name(wished, name)?;
-    } else if wished.exists() && !entry.join(FILE).exists() && !is_vacant(wished)? {
-        return Err(ClaimError::NotEmpty { folder: wished.to_owned() });
+        check_name(requested, name)?;
+    } else if requested.exists() && !entry.join(FILE).exists() && !is_vacant(requested)? {
+        return Err(ClaimError::NotEmpty { dir: requested.to_owned() });
     }
     if !entry.join(FILE).exists() {
-        // left over from an attempt that came to nothing; a folder with anything in it stays
+        // Clean up after a failed attempt. A directory that is not empty is kept.
         let _ = fs::remove_dir(&entry);
         if entry.is_symlink() {
             files::remove(&entry)?;
         }
     }
     if !entry.exists() {
-        files::make_folder(wished)?;
-        let target = canonical(wished)?;
-        let above = entry.parent().expect("an entry lies in the home");
-        fs::create_dir_all(above).map_err(FileError::of("make the folder", above))?;
-        symlink(&target, &entry).map_err(FileError::of("link", &entry))?;
+        files::create_private_dir(requested)?;
+        let target = canonical(requested)?;
+        let parent = entry.parent().expect("an entry is inside the state directory");
+        fs::create_dir_all(parent).map_err(FileError::context("create the directory", parent))?;
+        symlink(&target, &entry).map_err(FileError::context("link", &entry))?;
     }
-    let lives = canonical(&entry)?;
-    if fs::canonicalize(wished).is_ok_and(|wished| wished == lives) {
-        Ok(lives)
+    let actual = canonical(&entry)?;
+    if fs::canonicalize(requested).is_ok_and(|requested| requested == actual) {
+        Ok(actual)
     } else {
-        Err(ClaimError::LivesElsewhere { name: name.to_owned(), wished: wished.to_owned(), lives })
+        Err(ClaimError::DirMismatch {
+            name: name.to_owned(),
+            requested: requested.to_owned(),
+            actual,
+        })
     }
 }
 
-/// Refuses a folder in which another testnet lives.
-fn check_name(folder: &Path, name: &str) -> Result<(), ClaimError> {
-    match Spec::load(folder)? {
+/// Fails if the directory belongs to another testnet.
+fn check_name(dir: &Path, name: &str) -> Result<(), ClaimError> {
+    match TestnetSpec::load(dir)? {
         Some(spec) if spec.name != name => {
-            Err(ClaimError::Other { folder: folder.to_owned(), name: spec.name })
+            Err(ClaimError::OtherTestnet { dir: dir.to_owned(), name: spec.name })
         }
         Some(_) | None => Ok(()),
     }
 }
 
-/// Whether nothing is in a folder but the lock of an attempt that came to nothing.
-fn is_vacant(folder: &Path) -> Result<bool, FileError> {
+/// Returns true if the directory is empty except for the lock file of a failed attempt.
+fn is_vacant(dir: &Path) -> Result<bool, FileError> {
     let vacant = || -> io::Result<bool> {
-        for entry in fs::read_dir(folder)? {
+        for entry in fs::read_dir(dir)? {
             if entry?.file_name() != "lock" {
                 return Ok(false);
             }
         }
         Ok(true)
     };
-    vacant().map_err(FileError::of("read", folder))
+    vacant().map_err(FileError::context("read", dir))
 }
 
 #[cfg(test)]
@@ -123,53 +134,54 @@ mod tests {
     use atoll_ring::ClusterId;
 
     use super::*;
-    use crate::spec::Wish;
+    use crate::spec::SpecOverrides;
 
-    /// Without `--dir` it is a folder in the home; with it the name leads to that folder, now and the next time, and
-    /// nowhere else.
     #[test]
-    fn places() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().canonicalize().unwrap().join(name);
-        let home = Home::at(&at("home")).unwrap();
-        assert_eq!(claim(&home, "dev", None).unwrap(), at("home/testnets/dev"));
-        assert_eq!(claim(&home, "dev", None).unwrap(), at("home/testnets/dev"));
+    fn claim_uses_state_dir_or_requested_dir_consistently() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().canonicalize().unwrap().join(name);
+        let state_dir = StateDir::at(&at("state")).unwrap();
+        assert_eq!(claim(&state_dir, "dev", None).unwrap(), at("state/testnets/dev"));
+        assert_eq!(claim(&state_dir, "dev", None).unwrap(), at("state/testnets/dev"));
 
         let big = at("big");
-        assert_eq!(claim(&home, "big", Some(&big)).unwrap(), big);
+        assert_eq!(claim(&state_dir, "big", Some(&big)).unwrap(), big);
         fs::write(big.join(FILE), "").unwrap();
-        assert_eq!(claim(&home, "big", None).unwrap(), big);
-        assert_eq!(claim(&home, "big", Some(&big)).unwrap(), big);
-        let other = claim(&home, "big", Some(&at("other")));
-        assert!(matches!(other, Err(ClaimError::LivesElsewhere { .. })));
-        let second = claim(&home, "second", Some(&big));
+        assert_eq!(claim(&state_dir, "big", None).unwrap(), big);
+        assert_eq!(claim(&state_dir, "big", Some(&big)).unwrap(), big);
+        let other = claim(&state_dir, "big", Some(&at("other")));
+        assert!(matches!(other, Err(ClaimError::DirMismatch { .. })));
+        let second = claim(&state_dir, "second", Some(&big));
         assert!(
             matches!(second, Err(ClaimError::Spec(_))),
-            "it holds a testnet, and a damaged one"
+            "the directory contains a corrupt testnet"
         );
     }
 
-    /// A testnet on a disk that is not mounted is not made anew; if its folder was moved, the name leads to it again.
+    /// A testnet on an unmounted disk must not be recreated.
     #[test]
-    fn a_folder_that_is_not_there() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = Home::at(&folder.path().join("home")).unwrap();
-        let (big, moved) = (folder.path().join("big"), folder.path().join("moved"));
-        claim(&home, "big", Some(&big)).unwrap();
-        let wish = Wish { name: Some("big".into()), ..Wish::default() };
-        wish.settle(ClusterId([7; 16])).unwrap().0.save(&big).unwrap();
+    fn missing_dir_is_rejected_and_moved_dir_is_relinked() {
+        let dir = tempfile::tempdir().unwrap();
+        let state_dir = StateDir::at(&dir.path().join("state")).unwrap();
+        let (big, moved) = (dir.path().join("big"), dir.path().join("moved"));
+        claim(&state_dir, "big", Some(&big)).unwrap();
+        let overrides = SpecOverrides { name: Some("big".into()), ..SpecOverrides::default() };
+        overrides.resolve(ClusterId([7; 16])).unwrap().0.save(&big).unwrap();
         fs::rename(&big, &moved).unwrap();
-        for wished in [None, Some(big.as_path())] {
-            let error = claim(&home, "big", wished).unwrap_err();
-            assert!(matches!(error, ClaimError::Home(HomeError::Missing { .. })), "{error}");
+        for requested in [None, Some(big.as_path())] {
+            let error = claim(&state_dir, "big", requested).unwrap_err();
+            assert!(
+                matches!(error, ClaimError::StateDir(StateDirError::Missing { .. })),
+                "{error}"
+            );
         }
-        let other = claim(&home, "other", Some(&moved));
-        assert!(matches!(other, Err(ClaimError::Other { .. })));
-        assert_eq!(claim(&home, "big", Some(&moved)).unwrap(), canonical(&moved).unwrap());
-        assert_eq!(home.names().unwrap(), ["big"]);
+        let other = claim(&state_dir, "other", Some(&moved));
+        assert!(matches!(other, Err(ClaimError::OtherTestnet { .. })));
+        assert_eq!(claim(&state_dir, "big", Some(&moved)).unwrap(), canonical(&moved).unwrap());
+        assert_eq!(state_dir.names().unwrap(), ["big"]);
 
         fs::remove_dir_all(&moved).unwrap();
-        home.forget("big").unwrap();
-        assert!(claim(&home, "big", None).unwrap().is_dir());
+        state_dir.forget("big").unwrap();
+        assert!(claim(&state_dir, "big", None).unwrap().is_dir());
     }
 }

@@ -1,9 +1,9 @@
-//! What a cluster needs in writing before its nodes can start.
+//! Writes the secrets, certificates and configuration that the nodes need in order to start.
 //!
-//! The secret of the context tokens, the first view and the authority are made once and kept for the cluster's life: a copy of a
-//! node's folder or of a profile stays good. Certificates, configurations and the profile are written anew at each `up`, so
-//! nothing expires in a testnet that is used for long.
-//! Nodes that were added later begin with the view that knew them first, which lies in their own folder.
+//! The context token secret, the initial view and the CA are created once, so copies of a node's
+//! directory or of a profile remain valid. Certificates, configurations and the profile are
+//! rewritten at each `up`, so they do not expire in a long-lived testnet. A node that was added
+//! later starts from the view that first included it, which is stored in its own directory.
 
 use std::time::Duration;
 
@@ -13,112 +13,115 @@ use atoll_pki::{
     files,
 };
 use atoll_ring::{View, ViewError};
-use atoll_transport::{Authority, AuthorityError, Issued, issued::REGISTER};
+use atoll_transport::{Authority, AuthorityError, IssuedCertificate, issued::REGISTER};
 use atoll_wire::Role;
 
-use crate::{node::Node, testnet::Testnet};
+use crate::{node::TestnetNode, testnet::Testnet};
 
-/// Why the credentials could not be written.
+/// An error from writing the credentials of a testnet.
 #[derive(Debug, thiserror::Error)]
-pub enum CredentialsError {
-    /// A file.
+pub enum TestnetCredentialsError {
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A certificate.
+    /// The CA cannot be opened or created.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
-    /// A node's or the user's.
+    /// The credentials of a node or of the user cannot be written.
     #[error(transparent)]
-    Paper(#[from] atoll_pki::CredentialsError),
-    /// There is no such view.
+    Pki(#[from] atoll_pki::WriteCredentialsError),
+    /// The settings do not form a valid view.
     #[error(transparent)]
     View(#[from] ViewError),
 }
 
-/// Whose certificate lies in the folder of a testnet.
+/// The name in the testnet's client certificate.
 const USER: &str = "user";
 
-/// Makes what is kept for the cluster's life, as far as it is not there.
-pub(crate) fn found(testnet: &Testnet) -> Result<(), CredentialsError> {
-    let folder = testnet.folder();
-    if files::read(&folder.join(CLUSTER_SECRET))?.is_none() {
-        credentials::write_secret(folder, &credentials::new_secret())?;
+/// Creates the cluster secret and the initial view if they do not exist.
+pub(crate) fn create_cluster_files(testnet: &Testnet) -> Result<(), TestnetCredentialsError> {
+    let dir = testnet.dir();
+    if files::read(&dir.join(CLUSTER_SECRET))?.is_none() {
+        credentials::write_secret(dir, &credentials::new_secret())?;
     }
-    if files::read(&folder.join(VIEW))?.is_none() {
+    if files::read(&dir.join(VIEW))?.is_none() {
         let (first, _) = testnet.spec().view()?;
-        credentials::write_view(folder, &first)?;
+        credentials::write_view(dir, &first)?;
     }
     Ok(())
 }
 
-/// Writes what is written at each `up`. No node may run: where there is no authority that can sign there is a new one, and nobody
-/// would believe its certificates.
-pub(crate) fn issue(testnet: &Testnet) -> Result<(), CredentialsError> {
-    let (folder, cluster) = (testnet.folder(), testnet.spec().cluster);
-    let authority = match Authority::open(&folder.join(CA), &folder.join(CA_KEY)) {
+/// Writes the certificates, configurations and profile. No node may be running: if the CA cannot be
+/// opened it is replaced, and running nodes would not trust the new certificates.
+pub(crate) fn issue(testnet: &Testnet) -> Result<(), TestnetCredentialsError> {
+    let (dir, cluster) = (testnet.dir(), testnet.spec().cluster);
+    let authority = match Authority::open(&dir.join(CA), &dir.join(CA_KEY)) {
         Ok(authority) => authority,
         Err(_) => {
             let authority = Authority::create(&cluster.to_string())?;
-            authority.write_key(&folder.join(CA_KEY))?;
-            authority.write_certificate(&folder.join(CA))?;
+            authority.write_key(&dir.join(CA_KEY))?;
+            authority.write_certificate(&dir.join(CA))?;
             authority
         }
     };
-    // those of nodes and of the testnet's own user are made anew; what was made for others is theirs
-    let register = folder.join(REGISTER);
-    let is_theirs = |issued: &Issued| !issued.roles.contains(Role::Node) && issued.name != USER;
-    Issued::retain(&register, is_theirs).map_err(FileError::of("write", &register))?;
+    // Reissue the certificates of the nodes and the testnet's user. Keep the records of all others.
+    let register = dir.join(REGISTER);
+    let is_external =
+        |issued: &IssuedCertificate| !issued.roles.contains(Role::Node) && issued.name != USER;
+    IssuedCertificate::retain(&register, is_external)
+        .map_err(FileError::context("write", &register))?;
     let nodes = testnet.nodes();
     for node in &nodes {
         issue_node(testnet, node, &authority)?;
     }
     let roles = [Role::Client, Role::Operator];
     let seeds = nodes.iter().map(|node| node.address).collect();
-    Ok(credentials::write_user(folder, &authority, USER, &roles, VALID, cluster, seeds)?)
+    Ok(credentials::write_user(dir, &authority, USER, &roles, VALIDITY, cluster, seeds)?)
 }
 
-/// Whether a new node can be signed for.
+/// Returns true if the CA key is available to sign certificates for new nodes.
 pub(crate) fn can_sign(testnet: &Testnet) -> bool {
-    testnet.folder().join(CA_KEY).is_file()
+    testnet.dir().join(CA_KEY).is_file()
 }
 
-/// Writes what a node needs that has come since `up`, with the view that knows it.
+/// Writes the credentials of a node that was added after `up`, and the view that includes it.
 pub(crate) fn issue_added(
     testnet: &Testnet,
-    node: &Node,
+    node: &TestnetNode,
     view: &View,
-) -> Result<(), CredentialsError> {
-    let folder = testnet.folder();
-    let authority = Authority::open(&folder.join(CA), &folder.join(CA_KEY))?;
-    files::make_folder(node.folder())?;
-    credentials::write_view(node.folder(), view)?;
+) -> Result<(), TestnetCredentialsError> {
+    let dir = testnet.dir();
+    let authority = Authority::open(&dir.join(CA), &dir.join(CA_KEY))?;
+    files::create_private_dir(node.dir())?;
+    credentials::write_view(node.dir(), view)?;
     issue_node(testnet, node, &authority)
 }
 
 fn issue_node(
     testnet: &Testnet,
-    node: &Node,
+    node: &TestnetNode,
     authority: &Authority,
-) -> Result<(), CredentialsError> {
-    files::make_folder(node.folder())?;
+) -> Result<(), TestnetCredentialsError> {
+    files::create_private_dir(node.dir())?;
     let credentials = NodeCredentials {
         node: node.id,
         listen: node.address,
         common: "../",
-        view: if testnet.grown().was_added(node.id) { "" } else { "../" },
+        view: if testnet.membership_changes().was_added(node.id) { "" } else { "../" },
         written_by: "`atoll testnet up`, which overwrites it",
     };
-    Ok(credentials.write(node.folder(), authority, VALID)?)
+    Ok(credentials.write(node.dir(), authority, VALIDITY)?)
 }
 
-/// Tells clients where to look: the profile names the nodes there are now.
-pub(crate) fn seeds(testnet: &Testnet) -> Result<(), FileError> {
+/// Rewrites the profile with the current nodes as seeds.
+pub(crate) fn write_seeds(testnet: &Testnet) -> Result<(), FileError> {
     let seeds = testnet.nodes().iter().map(|node| node.address).collect();
-    credentials::write_profile(testnet.folder(), testnet.spec().cluster, seeds)
+    credentials::write_profile(testnet.dir(), testnet.spec().cluster, seeds)
 }
 
-/// For a testnet that is never stopped a year is long; a stopped one gets new certificates anyway.
-pub(crate) const VALID: Duration = Duration::from_secs(365 * 86_400);
+/// One year is enough for a testnet that is never stopped. A stopped one gets new certificates at
+/// the next `up`.
+pub(crate) const VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 
 #[cfg(test)]
 mod tests {
@@ -129,27 +132,27 @@ mod tests {
     use data_encoding::HEXLOWER;
 
     use super::*;
-    use crate::spec::Wish;
+    use crate::spec::SpecOverrides;
 
     fn two_nodes() -> (tempfile::TempDir, Testnet) {
-        let folder = tempfile::tempdir().unwrap();
-        let wish = Wish { nodes: Some(2), replicas: Some(2), ..Wish::default() };
-        let asked = wish.settle(ClusterId([7; 16])).unwrap().0;
-        let testnet = Testnet::new(folder.path().to_owned(), asked);
-        found(&testnet).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let overrides =
+            SpecOverrides { nodes: Some(2), replicas: Some(2), ..SpecOverrides::default() };
+        let spec = overrides.resolve(ClusterId([7; 16])).unwrap().0;
+        let testnet = Testnet::new(dir.path().to_owned(), spec);
+        create_cluster_files(&testnet).unwrap();
         issue(&testnet).unwrap();
-        (folder, testnet)
+        (dir, testnet)
     }
 
     fn mode(testnet: &Testnet, file: &str) -> u32 {
-        fs::metadata(testnet.folder().join(file)).unwrap().permissions().mode() & 0o777
+        fs::metadata(testnet.dir().join(file)).unwrap().permissions().mode() & 0o777
     }
 
-    /// A node's configuration, to the letter.
     #[test]
-    fn configuration_of_a_node() {
-        let (_folder, testnet) = two_nodes();
-        let text = fs::read_to_string(testnet.folder().join("n2/node.toml")).unwrap();
+    fn node_configuration_has_expected_text() {
+        let (_dir, testnet) = two_nodes();
+        let text = fs::read_to_string(testnet.dir().join("n2/node.toml")).unwrap();
         let expected = "\
 # Written by `atoll testnet up`, which overwrites it. Paths are relative to this file.
 format = 1
@@ -165,10 +168,9 @@ key = \"node.key\"
         assert_eq!(text, expected);
     }
 
-    /// Secrets are for their owner only, and the client's own code accepts what we wrote.
     #[test]
-    fn who_may_read_what() {
-        let (_folder, testnet) = two_nodes();
+    fn secrets_are_private_and_client_accepts_profile() {
+        let (_dir, testnet) = two_nodes();
         for file in ["cluster.secret", "ca.key", "user.key", "n1/node.key", "n2/node.key"] {
             assert_eq!(mode(&testnet, file), 0o600, "{file}");
         }
@@ -181,20 +183,22 @@ key = \"node.key\"
         assert!(!user.roles().contains(Role::Node));
     }
 
-    /// Another `up` gives new certificates. The secret and the view stay, or contexts and data would be worthless; and so does the
-    /// authority, or an older copy of a node's folder could not be used.
+    /// Replacing the secret or the view would invalidate contexts and data. Replacing the CA would
+    /// invalidate older copies of a node's directory.
     #[test]
-    fn what_is_kept_for_life() {
-        let (_folder, testnet) = two_nodes();
-        let read = |file: &str| fs::read_to_string(testnet.folder().join(file)).unwrap();
-        let kept = || [read("cluster.secret"), read("view.json"), read("ca.pem"), read("ca.key")];
-        let ([secret, view, ..], before, node) = (kept(), kept(), read("n1/node.pem"));
+    fn reissue_keeps_secret_view_and_ca() {
+        let (_dir, testnet) = two_nodes();
+        let read = |file: &str| fs::read_to_string(testnet.dir().join(file)).unwrap();
+        let permanent_files =
+            || [read("cluster.secret"), read("view.json"), read("ca.pem"), read("ca.key")];
+        let ([secret, view, ..], before, node) =
+            (permanent_files(), permanent_files(), read("n1/node.pem"));
         assert_eq!(HEXLOWER.decode(secret.trim().as_bytes()).unwrap().len(), 32);
         let first: View = serde_json::from_str(&view).unwrap();
         assert_eq!(first.members(), testnet.spec().members());
-        found(&testnet).unwrap();
+        create_cluster_files(&testnet).unwrap();
         issue(&testnet).unwrap();
-        assert_eq!(before, kept());
+        assert_eq!(before, permanent_files());
         assert_ne!(node, read("n1/node.pem"));
     }
 }

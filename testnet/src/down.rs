@@ -1,31 +1,31 @@
-//! `down`: closes the door of a testnet, ends all nodes, and removes it if asked to.
+//! `down`: stops the gateway and all nodes of a testnet, and optionally removes it.
 
 use crate::{
-    door::Door,
-    event::{Event, Hear},
-    home::Home,
+    event::{EventSink, TestnetEvent},
+    gateway::TestnetGateway,
     start::Launcher,
+    state_dir::StateDir,
     stop,
-    testnet::{OpenError, Testnet},
+    testnet::{Testnet, TestnetOpenError},
 };
 
-/// Ends all nodes. An ephemeral testnet is removed too, any other one only if `remove` says so.
+/// Stops all nodes. Also deletes the testnet if it is ephemeral or `remove` is set.
 ///
 /// # Errors
-/// See [`OpenError`].
+/// See [`TestnetOpenError`].
 pub async fn down(
-    home: &Home,
+    state_dir: &StateDir,
     launcher: &Launcher,
     testnet: &Testnet,
     remove: bool,
-    hear: Hear<'_>,
-) -> Result<(), OpenError> {
+    on_event: EventSink<'_>,
+) -> Result<(), TestnetOpenError> {
     let lock = testnet.lock(launcher.lock_limit()).await?;
-    Door::of(testnet).close(launcher.stop_limit).await?;
-    stop::stop(testnet.nodes(), launcher.stop_limit, hear).await?;
+    TestnetGateway::for_testnet(testnet).close(launcher.stop_limit).await?;
+    stop::stop(testnet.nodes(), launcher.stop_limit, on_event).await?;
     if remove || testnet.spec().ephemeral {
-        testnet.remove(home, lock)?;
-        hear(Event::Removed { folder: testnet.folder().to_owned() });
+        testnet.remove(state_dir, lock)?;
+        on_event(TestnetEvent::Removed { dir: testnet.dir().to_owned() });
     }
     Ok(())
 }

@@ -1,116 +1,116 @@
-//! What happens while a command works, for whoever shows it.
+//! Progress events of testnet operations.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use atoll_ring::{NodeId, PlacementWarning};
 
-/// Something worth a line.
+/// A progress event for the caller to display.
 #[derive(Clone, Debug)]
-pub enum Event {
-    /// The planner has something to say about what was asked.
+pub enum TestnetEvent {
+    /// The placement planner has a warning about the requested settings.
     Warning(PlacementWarning),
-    /// All nodes of a testnet with data run, and have refused the first put and get.
-    NotGreeted {
-        /// Why.
+    /// All nodes of an existing testnet are running, but the test put and get failed.
+    SmokeCheckFailed {
+        /// The error.
         reason: String,
     },
-    /// A new testnet has its folder and ports.
+    /// The directory and ports of a new testnet were allocated.
     Created {
-        /// The folder.
-        folder: PathBuf,
+        /// The directory.
+        dir: PathBuf,
         /// The port of `n1`.
         first_port: u16,
-        /// How many nodes.
+        /// The number of nodes.
         nodes: u32,
     },
-    /// Somebody took a port between our look and the node's start; the next block is tried.
+    /// Another process took a port between the check and the node's start. The next block is tried.
     PortTaken {
-        /// Which one.
+        /// The port.
         port: u16,
     },
-    /// The ring knows a new node.
+    /// A new node was registered in the ring.
     Registered {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// Where it will listen.
+        /// Its listen address.
         address: SocketAddr,
         /// Its zone.
         zone: String,
     },
-    /// A node answers.
+    /// A node is ready.
     Ready {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// Since its process was started; `None` if it ran already.
+        /// The time since its process started, or `None` if it was already running.
         after: Option<Duration>,
     },
-    /// A paused node goes on.
+    /// A paused node was resumed.
     Resumed {
-        /// Which node.
+        /// The node.
         node: NodeId,
     },
     /// A node was not paused.
     NotPaused {
-        /// Which node.
+        /// The node.
         node: NodeId,
     },
     /// A node was paused.
     Paused {
-        /// Which node.
+        /// The node.
         node: NodeId,
     },
-    /// A node has ended as it was told to.
+    /// A node exited after SIGTERM.
     Stopped {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// Since it was told.
+        /// The time since the signal.
         after: Duration,
     },
-    /// A node did not end in time and was killed.
+    /// A node did not exit in time and was killed.
     KilledAfterStop {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// How long it was waited for.
+        /// The time waited.
         after: Duration,
     },
-    /// A node was killed, as asked.
+    /// A node was killed on request.
     Killed {
-        /// Which node.
+        /// The node.
         node: NodeId,
     },
-    /// The data of a node is gone, as asked.
+    /// The data of a node was deleted on request.
     Wiped {
-        /// Which node.
+        /// The node.
         node: NodeId,
     },
-    /// The certificate of a node has expired, as asked.
+    /// The certificate of a node was expired on request.
     CertificateExpired {
-        /// Which node.
+        /// The node.
         node: NodeId,
     },
-    /// The certificate of a node is good again.
+    /// The certificate of a node is valid again.
     CertificateRenewed {
-        /// Which node.
+        /// The node.
         node: NodeId,
     },
-    /// The ring has let a node go: it is not started any more.
-    NoMember {
-        /// Which node.
+    /// A node was removed from the ring and is no longer started.
+    LeftRing {
+        /// The node.
         node: NodeId,
-        /// Where its files stay.
-        folder: PathBuf,
+        /// The directory in which its files are kept.
+        dir: PathBuf,
     },
     /// There was nothing to stop, kill, pause or resume.
     NotRunning {
-        /// Which node.
+        /// The node.
         node: NodeId,
     },
     /// The testnet was removed with its data.
     Removed {
-        /// Where it was.
-        folder: PathBuf,
+        /// Its former directory.
+        dir: PathBuf,
     },
 }
 
-/// Who hears of events.
-pub type Hear<'a> = &'a mut (dyn FnMut(Event) + Send);
+/// A callback that receives progress events.
+pub type EventSink<'a> = &'a mut (dyn FnMut(TestnetEvent) + Send);

@@ -1,17 +1,17 @@
 //! Exit codes, messages and hints for the errors of this crate.
 
-use atoll_cli::exit::{Exit, Failed};
+use atoll_cli::exit::{CliError, Exit};
 
 use crate::{
-    ClaimError, CredentialsError, FaultError, OpenError, SpecError, StartError, UpError,
-    certificates::CertificateError, faults::WishError, torture::TortureError,
+    ClaimError, FaultError, SpecError, StartError, TestnetCredentialsError, TestnetOpenError,
+    UpError, certificates::CertificateError, faults::LinkPlanError, torture::TortureError,
 };
 
-/// What users are told of an error: `?` is enough where a command fails with it.
+/// Implements the conversion of errors into CLI failures, so that commands can use `?`.
 macro_rules! failed_with {
     ($($error:ty: $failed:expr),+ $(,)?) => {
-        $(impl From<$error> for Failed {
-            fn from(error: $error) -> Failed {
+        $(impl From<$error> for CliError {
+            fn from(error: $error) -> CliError {
                 $failed(error)
             }
         })+
@@ -19,60 +19,60 @@ macro_rules! failed_with {
 }
 
 failed_with! {
-    OpenError: failed_open,
+    TestnetOpenError: failed_open,
     UpError: failed_up,
     StartError: |error| failed_start(&error),
 }
 
-/// Why there is no testnet now.
-pub fn failed_up(error: UpError) -> Failed {
-    let what = error.to_string();
+/// Converts an error from `up` into a CLI failure.
+pub fn failed_up(error: UpError) -> CliError {
+    let message = error.to_string();
     match error {
-        UpError::Home(error) => error.into(),
-        UpError::Spec(error) => failed_asked(&error),
+        UpError::StateDir(error) => error.into(),
+        UpError::Spec(error) => failed_spec(&error),
         UpError::Open(error) => failed_open(error),
         UpError::Start(error) => failed_start(&error),
         UpError::File(error) => error.into(),
         UpError::Claim(error) => {
-            let failed = Failed::refused(what);
+            let failed = CliError::refused(message);
             match error {
-                ClaimError::LivesElsewhere { .. } => {
+                ClaimError::DirMismatch { .. } => {
                     failed.hint("leave out --dir, or choose another --name")
                 }
                 ClaimError::NotEmpty { .. } => {
-                    failed.hint("a folder that is empty or does not exist")
+                    failed.hint("choose a directory that is empty or does not exist")
                 }
-                ClaimError::Other { name, .. } => failed.hint(format!("--name {name}")),
-                ClaimError::Spec(error) => failed_asked(&error),
-                ClaimError::Home(error) => error.into(),
+                ClaimError::OtherTestnet { name, .. } => failed.hint(format!("--name {name}")),
+                ClaimError::Spec(error) => failed_spec(&error),
+                ClaimError::StateDir(error) => error.into(),
                 ClaimError::File(error) => error.into(),
             }
         }
-        UpError::Headless { .. } => Failed::refused(what).hint(
-            "put that file back from where the folder was copied, or restore a backup under another name: atoll cluster restore --help",
+        UpError::MissingSpec { .. } => CliError::refused(message).hint(
+            "restore that file from the original directory, or restore a backup under \
+                 another name: atoll cluster restore --help",
         ),
-        UpError::NoPorts(_) => Failed::refused(what).hint("a lower --base-port"),
-        UpError::PortTaken { port, .. } => Failed::new(Exit::Other, what).hint(format!(
-            "find out who has it and end it: ss -ulnp 'sport = :{port}'"
+        UpError::NoPorts(_) => CliError::refused(message).hint("use a lower --base-port"),
+        UpError::PortTaken { port, .. } => CliError::new(Exit::Other, message).hint(format!(
+            "find and stop the process that uses the port: ss -ulnp 'sport = :{port}'"
         )),
-        UpError::RunsWithoutFaults { name } => Failed::refused(what).hint(format!(
+        UpError::RunsWithoutFaults { name } => CliError::refused(message).hint(format!(
             "atoll testnet down {name}, then up with --allow-faults: its data is kept"
         )),
-        UpError::Greeting { .. } => {
-            Failed::new(Exit::Other, what).hint(
-                "what the nodes say: atoll testnet logs; what is broken on purpose: atoll testnet fault ls",
-            )
-        }
+        UpError::SmokeCheck { .. } => CliError::new(Exit::Other, message).hint(
+            "check the logs with `atoll testnet logs` and the active faults with `atoll \
+                     testnet fault ls`",
+        ),
         UpError::Credentials(error) => failed_credentials(&error),
         UpError::Interrupted => interrupted(),
     }
 }
 
-/// Why nodes did not become ready: which one, how it ended, what it said last, where the rest is.
-pub fn failed_start(error: &StartError) -> Failed {
+/// Converts a start error into a CLI failure that includes the node's last log lines and log path.
+pub fn failed_start(error: &StartError) -> CliError {
     let exit = match error {
         StartError::Interrupted => return interrupted(),
-        // the node's own exit codes say the same as ours
+        // The node uses the same exit codes as the CLI.
         StartError::Exited { status, .. } => match status.code() {
             Some(2) => Exit::Refused,
             Some(10) => Exit::StorageFailed,
@@ -81,121 +81,126 @@ pub fn failed_start(error: &StartError) -> Failed {
         },
         StartError::Format(_) => {
             let hint = "to discard this testnet and its data: atoll testnet down --remove";
-            return Failed::refused(error).hint(hint);
+            return CliError::refused(error).hint(hint);
         }
         StartError::NoMembers { .. } => {
-            return Failed::new(Exit::Removed, error.to_string()).hint("atoll testnet add");
+            return CliError::new(Exit::Removed, error.to_string()).hint("atoll testnet add");
         }
         StartError::Spawn { .. }
-        | StartError::Silent { .. }
+        | StartError::Timeout { .. }
         | StartError::Probe(_)
         | StartError::Open(_)
         | StartError::File(_) => Exit::Other,
     };
-    let mut what = error.to_string();
+    let mut message = error.to_string();
     if let Some((last_lines, log)) = error.log() {
         if last_lines.is_empty() {
-            what.push_str("\n  it has written nothing");
+            message.push_str("\n  its log is empty");
         }
         for line in last_lines {
-            what.push_str(&format!("\n  | {line}"));
+            message.push_str(&format!("\n  | {line}"));
         }
-        what.push_str(&format!("\n  its log: {}", log.display()));
-        what.push_str("\n  nothing that was started with it is left running");
+        message.push_str(&format!("\n  its log: {}", log.display()));
+        message.push_str("\n  all nodes started by this command were stopped");
     }
-    Failed::new(exit, what)
+    CliError::new(exit, message)
 }
 
-/// What a node needs could not be written.
-pub fn failed_credentials(error: &CredentialsError) -> Failed {
-    Failed::new(Exit::Other, error.to_string())
+/// Converts a credentials error into a CLI failure.
+pub fn failed_credentials(error: &TestnetCredentialsError) -> CliError {
+    CliError::new(Exit::Other, error.to_string())
 }
 
-/// A testnet that cannot be used.
-pub fn failed_open(error: OpenError) -> Failed {
-    let what = error.to_string();
+/// Converts an error from opening a testnet into a CLI failure.
+pub fn failed_open(error: TestnetOpenError) -> CliError {
+    let message = error.to_string();
     match error {
-        OpenError::Home(error) => error.into(),
-        OpenError::Spec(error) => failed_asked(&error),
-        OpenError::File(error) => error.into(),
-        OpenError::NoNode { .. } => Failed::refused(what),
-        OpenError::Busy { .. } => Failed::new(Exit::Other, what).hint("again when that is done"),
+        TestnetOpenError::StateDir(error) => error.into(),
+        TestnetOpenError::Spec(error) => failed_spec(&error),
+        TestnetOpenError::File(error) => error.into(),
+        TestnetOpenError::NoNode { .. } => CliError::refused(message),
+        TestnetOpenError::Busy { .. } => {
+            CliError::new(Exit::Other, message).hint("retry when the other command has finished")
+        }
     }
 }
 
-fn failed_asked(error: &SpecError) -> Failed {
-    Failed::refused(error).hint_if(error.hint())
+fn failed_spec(error: &SpecError) -> CliError {
+    CliError::refused(error).hint_if(error.hint())
 }
 
-fn interrupted() -> Failed {
-    Failed::new(Exit::Interrupted, "interrupted; nothing that was started is left running")
+fn interrupted() -> CliError {
+    CliError::new(Exit::Interrupted, "interrupted; all nodes started by this command were stopped")
 }
 
-impl From<FaultError> for Failed {
-    fn from(error: FaultError) -> Failed {
-        let what = error.to_string();
+impl From<FaultError> for CliError {
+    fn from(error: FaultError) -> CliError {
+        let message = error.to_string();
         match error {
             FaultError::NotAllowed { testnet, .. } => {
                 let up = format!("atoll testnet up --name {testnet} --allow-faults");
                 let hint = format!("atoll testnet down {testnet}, then {up}: its data is kept");
-                Failed::new(Exit::Refused, what).hint(hint)
+                CliError::new(Exit::Refused, message).hint(hint)
             }
-            FaultError::Wish(wish) => {
-                let hint = match wish {
-                    WishError::TwoGroups(_) | WishError::OneGroup => {
-                        "groups such as n1,n2 n3; nodes that are not named are one group more"
+            FaultError::Plan(plan_error) => {
+                let hint = match plan_error {
+                    LinkPlanError::TwoGroups(_) | LinkPlanError::OneGroup => {
+                        "give groups such as n1,n2 n3; all other nodes form one more group"
                     }
-                    WishError::TooFew { .. } => "atoll testnet add",
-                    WishError::Unknown(_) | WishError::Same(_) | WishError::TooManyNodes(_) => {
-                        return Failed::new(Exit::Refused, what);
+                    LinkPlanError::TooFew { .. } => "atoll testnet add",
+                    LinkPlanError::Unknown(_)
+                    | LinkPlanError::Same(_)
+                    | LinkPlanError::TooManyNodes(_) => {
+                        return CliError::new(Exit::Refused, message);
                     }
                 };
-                Failed::new(Exit::Refused, what).hint(hint)
+                CliError::new(Exit::Refused, message).hint(hint)
             }
-            FaultError::List { .. } => Failed::new(Exit::Refused, what),
+            FaultError::List { .. } => CliError::new(Exit::Refused, message),
             FaultError::Malformed { .. } => {
-                Failed::new(Exit::Refused, what).hint("correct or remove the file")
+                CliError::new(Exit::Refused, message).hint("correct or remove the file")
             }
-            FaultError::Unheard { node, .. } => Failed::new(Exit::Other, what)
+            FaultError::ReadFailed { node, .. } => CliError::new(Exit::Other, message)
                 .hint(format!("atoll testnet logs {node}; atoll testnet kill {node} if it hangs")),
-            FaultError::Untold { .. } => {
-                let hint = "atoll testnet fault ls shows what is so; then again";
-                Failed::new(Exit::Other, what).hint(hint)
+            FaultError::UpdateFailed { .. } => {
+                let hint = "check the active faults with `atoll testnet fault ls`, then retry";
+                CliError::new(Exit::Other, message).hint(hint)
             }
-            FaultError::Probe(_) | FaultError::File(_) => Failed::new(Exit::Other, what),
+            FaultError::Probe(_) | FaultError::File(_) => CliError::new(Exit::Other, message),
         }
     }
 }
 
-impl From<CertificateError> for Failed {
-    fn from(error: CertificateError) -> Failed {
-        let what = error.to_string();
+impl From<CertificateError> for CliError {
+    fn from(error: CertificateError) -> CliError {
+        let message = error.to_string();
         match error {
             CertificateError::NoAuthority { .. } => {
-                Failed::new(Exit::Refused, what).hint("atoll testnet down && atoll testnet up")
+                CliError::new(Exit::Refused, message).hint("atoll testnet down && atoll testnet up")
             }
             CertificateError::Paused { node } => {
-                Failed::new(Exit::Refused, what).hint(format!("atoll testnet resume {node}"))
+                CliError::new(Exit::Refused, message).hint(format!("atoll testnet resume {node}"))
             }
-            CertificateError::NotTaken { node, .. } | CertificateError::StillAnswers { node } => {
-                Failed::new(Exit::Other, what).hint(format!("atoll testnet logs {node}"))
+            CertificateError::NotLoaded { node, .. }
+            | CertificateError::StillReachable { node } => {
+                CliError::new(Exit::Other, message).hint(format!("atoll testnet logs {node}"))
             }
             CertificateError::File(_)
             | CertificateError::Authority(_)
             | CertificateError::Identity(_)
-            | CertificateError::Probe(_) => Failed::new(Exit::Other, what),
+            | CertificateError::Probe(_) => CliError::new(Exit::Other, message),
         }
     }
 }
 
-impl From<TortureError> for Failed {
-    fn from(error: TortureError) -> Failed {
+impl From<TortureError> for CliError {
+    fn from(error: TortureError) -> CliError {
         match error {
-            TortureError::Start(error) => Failed { exit: Exit::Degraded, ..error.into() },
+            TortureError::Start(error) => CliError { exit: Exit::Degraded, ..error.into() },
             TortureError::Open(error) => error.into(),
             TortureError::File(error) => error.into(),
             TortureError::Fault(error) => error.into(),
-            TortureError::Well(_) => Failed::new(Exit::Other, error.to_string()),
+            TortureError::Readiness(_) => CliError::new(Exit::Other, error.to_string()),
         }
     }
 }

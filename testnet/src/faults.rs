@@ -1,20 +1,22 @@
-//! What is broken on purpose in a testnet: read from its nodes, changed, and put back.
+//! Reads and changes the injected faults of a testnet.
 //!
-//! Each node keeps a list of its own ([`FaultList`]). A node that runs is asked and told over the wire, and its answer means
-//! that it is so; of one that does not run, is paused, or has a certificate that has expired, the file in its data directory is read
-//! and written, and takes effect when the node reads it. There is no third way: whoever can be reached by neither is an error.
+//! Each node has its own [`FaultList`]. The list of a running node is read and set over the
+//! network, and a response confirms that it is active. If a node is stopped or paused or has an
+//! expired certificate, the file in its data directory is edited instead and takes effect when the
+//! node reads it. Any other unreachable node is an error.
 //!
-//! [`change`] is all or nothing as far as the nodes allow it: everything is read and checked before anything is written, and
-//! if some cannot be told the others get back what they had.
+//! [`change`] is atomic on a best-effort basis: it reads and validates all lists before it writes
+//! any, and rolls back if an update fails.
 //!
-//! A [`Fault`] describes any fault, [`parse`] reads one, and [`links`] computes its link rules.
+//! A [`TestnetFault`] describes any fault, [`parse`] reads one, and [`links`] computes its link
+//! rules.
 
 use std::time::Duration;
 
 use atoll_ring::NodeId;
 use atoll_wire::{
     ErrorCode, FaultList, FaultListError, FaultsRequest, Reply, Request,
-    faults::{ClockFault, DiskFault, When},
+    faults::{ClockFault, DiskFault, FaultWindow},
 };
 use futures_util::future::join_all;
 use tokio::time::Instant;
@@ -22,10 +24,10 @@ use tokio::time::Instant;
 use crate::{
     certificates,
     files::{self, FileError},
-    node::Node,
-    pid_file::Condition,
+    node::TestnetNode,
+    pid_file::ProcessCondition,
     poll,
-    probe::{Probe, ProbeError},
+    probe::{NodeProbe, ProbeError},
     testnet::Testnet,
 };
 
@@ -33,24 +35,24 @@ mod fault;
 mod grammar;
 pub mod links;
 
-pub use fault::{Direction, Effect, Fault, LinkEffect, Schedule};
+pub use fault::{Direction, FaultTiming, LinkEffect, TestnetFault, TestnetFaultEffect};
 pub use grammar::{GRAMMAR, parse};
-pub use links::{Shape, WishError};
+pub use links::{LinkPlanError, PartitionShape};
 
-/// What goes wrong within a node.
+/// A disk or clock fault of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeFault {
-    /// So many bytes are free on its disk.
+    /// The disk reports this many free bytes.
     Free(u64),
-    /// Each fsync takes so many milliseconds longer.
+    /// Each fsync is delayed by this many milliseconds.
     SlowDisk(u32),
-    /// Its wall clock is ahead by so many milliseconds; negative: behind.
+    /// The wall clock is ahead by this many milliseconds, or behind if negative.
     Clock(i64),
 }
 
 impl NodeFault {
-    /// Puts it on the list of a node.
-    pub fn put(self, list: &mut FaultList, when: Option<When>) {
+    /// Adds this fault to a node's fault list.
+    pub fn put(self, list: &mut FaultList, when: Option<FaultWindow>) {
         match self {
             NodeFault::Free(bytes) => {
                 (list.free_bytes, list.free_bytes_when) = (Some(bytes), when);
@@ -60,17 +62,17 @@ impl NodeFault {
         }
     }
 
-    /// Those on the list of a node, and when they are so.
-    pub fn on(list: &FaultList) -> impl Iterator<Item = (NodeFault, Option<When>)> {
+    /// Returns the disk and clock faults in a list, with their schedules.
+    pub fn on(list: &FaultList) -> impl Iterator<Item = (NodeFault, Option<FaultWindow>)> {
         let free = list.free_bytes.map(|bytes| (NodeFault::Free(bytes), list.free_bytes_when));
         let disk = list.disk.as_ref().map(|disk| (NodeFault::SlowDisk(disk.slow_ms), disk.when));
         let clock = list.clock.as_ref().map(|clock| (NodeFault::Clock(clock.ahead_ms), clock.when));
         [free, disk, clock].into_iter().flatten()
     }
 
-    /// In one word, and how.
+    /// Returns the fault's category and a description.
     #[must_use]
-    pub fn says(self) -> (&'static str, String) {
+    pub fn describe(self) -> (&'static str, String) {
         match self {
             NodeFault::Free(bytes) => ("disk", format!("{bytes} bytes free")),
             NodeFault::SlowDisk(slow_ms) => ("disk", format!("slower by {slow_ms} ms")),
@@ -79,119 +81,123 @@ impl NodeFault {
     }
 }
 
-/// The list of one node, and how we know it.
+/// The fault list of one node, and how it was accessed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
-    /// Whose it is.
+pub struct NodeFaultList {
+    /// The node.
     pub node: NodeId,
-    /// What it says.
+    /// Its faults.
     pub list: FaultList,
-    /// Where it was found, or put.
-    pub place: Place,
+    /// How the list was read or written.
+    pub delivery: FaultDelivery,
 }
 
-/// Where a node's list was found, or put.
+/// The way in which a node's fault list was read or written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// The node has said so: it is in force.
-    InForce,
-    /// The node does not run: it takes effect when it is started.
+pub enum FaultDelivery {
+    /// Over the network, so the list is active.
+    Active,
+    /// Through the file of a stopped node. Takes effect when the node starts.
     FileOfStopped,
-    /// The node is paused: it takes effect when it goes on.
+    /// Through the file of a paused node. Takes effect when the node resumes.
     FileOfPaused,
-    /// The node runs, and nobody can speak to it: its certificate has expired. It reads its file a few times a second.
+    /// Through the file of a running node whose certificate has expired. The node polls the file
+    /// several times a second.
     FileOfExpired,
 }
 
-/// Why nothing is broken, or not all that should be.
+/// An error from reading or changing faults.
 #[derive(Debug, thiserror::Error)]
 pub enum FaultError {
-    /// The testnet's nodes may not be broken. Nothing was changed.
-    #[error(
-        "{node} of testnet {testnet} was started without --allow-faults: it cannot be broken on purpose"
-    )]
+    /// Fault injection is disabled. Nothing was changed.
+    #[error("cannot inject faults: {node} of testnet {testnet} was started without --allow-faults")]
     NotAllowed {
         /// The testnet.
         testnet: String,
-        /// The first node that said so.
+        /// The first node that refused.
         node: NodeId,
     },
-    /// What is wished cannot be. Nothing was changed.
+    /// The fault does not fit the testnet. Nothing was changed.
     #[error(transparent)]
-    Wish(#[from] WishError),
-    /// A node would get a list that cannot be. Nothing was changed.
-    #[error("{node}: {reason}")]
+    Plan(#[from] LinkPlanError),
+    /// The resulting list of a node would be invalid. Nothing was changed.
+    #[error("invalid fault list for {node}: {reason}")]
     List {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// Why it cannot be.
+        /// The validation error.
         reason: FaultListError,
     },
-    /// A node's own file is no list. Nothing was changed.
-    #[error("{} is no list of faults: {reason}", path.display())]
+    /// A node's fault file cannot be parsed. Nothing was changed.
+    #[error("invalid fault file {}: {reason}", path.display())]
     Malformed {
         /// The file.
         path: std::path::PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         reason: FaultListError,
     },
-    /// A node that runs cannot be asked. Nothing was changed.
-    #[error("{node} runs and cannot be asked what is broken: {reason}; nothing was changed")]
-    Unheard {
-        /// Which node.
+    /// The faults of a running node cannot be read. Nothing was changed.
+    #[error("cannot read the faults of running node {node}: {reason}; nothing was changed")]
+    ReadFailed {
+        /// The node.
         node: NodeId,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// Some nodes could not be told; the others got back what they had, as far as that went.
-    #[error("{}", untold(failed, left))]
-    Untold {
-        /// Who could not be told, and why.
+    /// Some nodes could not be updated. The others were rolled back where possible.
+    #[error("{}", describe_update_failure(failed, not_rolled_back))]
+    UpdateFailed {
+        /// The nodes that could not be updated, with the causes.
         failed: Vec<(NodeId, String)>,
-        /// Who could not be told that it is as before, either: it keeps the new faults.
-        left: Vec<NodeId>,
+        /// The nodes whose rollback failed. They keep the new faults.
+        not_rolled_back: Vec<NodeId>,
     },
-    /// Nobody can be asked.
+    /// The probe cannot be opened.
     #[error(transparent)]
     Probe(#[from] ProbeError),
-    /// A file.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
 }
 
-fn untold(failed: &[(NodeId, String)], left: &[NodeId]) -> String {
-    let reasons: Vec<String> =
-        failed.iter().map(|(node, reason)| format!("{node} could not be told: {reason}")).collect();
-    let others = match left {
-        [] => "all others are as before".to_owned(),
-        left => {
-            let names: Vec<String> = left.iter().map(NodeId::to_string).collect();
-            format!("{} could not be told otherwise and keeps the new faults", names.join(", "))
+fn describe_update_failure(failed: &[(NodeId, String)], not_rolled_back: &[NodeId]) -> String {
+    let reasons: Vec<String> = failed
+        .iter()
+        .map(|(node, reason)| format!("cannot update the faults of {node}: {reason}"))
+        .collect();
+    let others = match not_rolled_back {
+        [] => "all other nodes were rolled back".to_owned(),
+        not_rolled_back => {
+            let names: Vec<String> = not_rolled_back.iter().map(NodeId::to_string).collect();
+            format!("rollback failed on {}, where the new faults remain active", names.join(", "))
         }
     };
     format!("{}; {others}", reasons.join("; "))
 }
 
-/// The lists of these nodes, in their order.
+/// Returns the fault lists of the nodes, in the same order.
 ///
 /// # Errors
-/// See [`FaultError`]: one node that cannot be asked is enough.
-pub async fn read(testnet: &Testnet, nodes: &[Node]) -> Result<Vec<Standing>, FaultError> {
-    let probe = Probe::open(testnet)?;
-    let asked = join_all(nodes.iter().map(|node| read_one(testnet, node, &probe))).await;
-    asked.into_iter().collect()
+/// See [`FaultError`]. Fails if any list cannot be read.
+pub async fn read(
+    testnet: &Testnet,
+    nodes: &[TestnetNode],
+) -> Result<Vec<NodeFaultList>, FaultError> {
+    let probe = NodeProbe::open(testnet)?;
+    let results = join_all(nodes.iter().map(|node| read_one(testnet, node, &probe))).await;
+    results.into_iter().collect()
 }
 
-/// Changes the lists of these nodes: each as `edit` says. The testnet's lock must be held. Returns those that are other
-/// than before.
+/// Applies `edit` to the fault list of each node and returns the lists that changed. The testnet's
+/// lock must be held.
 ///
 /// # Errors
 /// See [`FaultError`].
 pub async fn change(
     testnet: &Testnet,
-    nodes: &[Node],
+    nodes: &[TestnetNode],
     edit: impl Fn(NodeId, &mut FaultList),
-) -> Result<Vec<Standing>, FaultError> {
+) -> Result<Vec<NodeFaultList>, FaultError> {
     let before = read(testnet, nodes).await?;
     let mut after = Vec::new();
     for (node, before) in nodes.iter().zip(&before) {
@@ -202,45 +208,45 @@ pub async fn change(
             after.push((node.clone(), list));
         }
     }
-    let told = tell(testnet, after).await?;
-    let failed: Vec<(NodeId, String)> = told
+    let results = send_lists(testnet, after).await?;
+    let failed: Vec<(NodeId, String)> = results
         .iter()
         .filter_map(|(node, outcome)| Some((node.id, outcome.as_ref().err()?.clone())))
         .collect();
     if failed.is_empty() {
-        return Ok(told.into_iter().filter_map(|(_, outcome)| outcome.ok()).collect());
+        return Ok(results.into_iter().filter_map(|(_, outcome)| outcome.ok()).collect());
     }
-    // whoever gave no answer may have obeyed all the same, so it is told again, too
-    let old = told.into_iter().map(|(node, _)| {
-        let was = before.iter().find(|standing| standing.node == node.id).expect("read before");
-        (node, was.list.clone())
+    // A node that did not respond may still have applied the change, so roll it back too.
+    let old = results.into_iter().map(|(node, _)| {
+        let previous = before.iter().find(|entry| entry.node == node.id).expect("read before");
+        (node, previous.list.clone())
     });
-    let undone = tell(testnet, old.collect()).await?;
+    let undone = send_lists(testnet, old.collect()).await?;
     let is_failed = |node: NodeId| failed.iter().any(|(other, _)| *other == node);
-    let left = undone
+    let not_rolled_back = undone
         .iter()
         .filter(|(node, outcome)| outcome.is_err() && !is_failed(node.id))
         .map(|(node, _)| node.id)
         .collect();
-    Err(FaultError::Untold { failed, left })
+    Err(FaultError::UpdateFailed { failed, not_rolled_back })
 }
 
-/// Changes the lists of these nodes as [`change`] does, and tries again for as long as `limit` while not all of them can be told:
-/// one that has just been started hears of it as soon as it listens.
+/// Like [`change`], but retries for up to `limit` while nodes are unreachable, e.g. because they
+/// have just been started.
 ///
 /// # Errors
 /// See [`FaultError`].
 pub async fn change_within(
     limit: Duration,
     testnet: &Testnet,
-    nodes: &[Node],
+    nodes: &[TestnetNode],
     edit: impl Fn(NodeId, &mut FaultList),
-) -> Result<Vec<Standing>, FaultError> {
-    let began = Instant::now();
+) -> Result<Vec<NodeFaultList>, FaultError> {
+    let started = Instant::now();
     loop {
         match change(testnet, nodes, &edit).await {
-            Err(FaultError::Unheard { .. } | FaultError::Untold { .. })
-                if began.elapsed() < limit =>
+            Err(FaultError::ReadFailed { .. } | FaultError::UpdateFailed { .. })
+                if started.elapsed() < limit =>
             {
                 poll::pause().await;
             }
@@ -249,84 +255,93 @@ pub async fn change_within(
     }
 }
 
-type Told = Vec<(Node, Result<Standing, String>)>;
+type UpdateResults = Vec<(TestnetNode, Result<NodeFaultList, String>)>;
 
-/// Tells each of these nodes its list, all at once.
-async fn tell(testnet: &Testnet, lists: Vec<(Node, FaultList)>) -> Result<Told, FaultError> {
-    let probe = &Probe::open(testnet)?;
-    let told = lists.into_iter().map(|(node, list)| async move {
-        let outcome = tell_one(testnet, &node, list, probe).await;
+/// Sends each node its fault list, concurrently.
+async fn send_lists(
+    testnet: &Testnet,
+    lists: Vec<(TestnetNode, FaultList)>,
+) -> Result<UpdateResults, FaultError> {
+    let probe = &NodeProbe::open(testnet)?;
+    let results = lists.into_iter().map(|(node, list)| async move {
+        let outcome = send_list(testnet, &node, list, probe).await;
         (node, outcome)
     });
-    Ok(join_all(told).await)
+    Ok(join_all(results).await)
 }
 
-async fn tell_one(
+async fn send_list(
     testnet: &Testnet,
-    node: &Node,
+    node: &TestnetNode,
     list: FaultList,
-    probe: &Probe,
-) -> Result<Standing, String> {
-    let place = place(testnet, node).map_err(|error| error.to_string())?;
-    if place != Place::InForce {
+    probe: &NodeProbe,
+) -> Result<NodeFaultList, String> {
+    let delivery = delivery_for(testnet, node).map_err(|error| error.to_string())?;
+    if delivery != FaultDelivery::Active {
         write_file(node, &list).map_err(|error| error.to_string())?;
-        return Ok(Standing { node: node.id, list, place });
+        return Ok(NodeFaultList { node: node.id, list, delivery });
     }
     let list = Some(Box::new(list));
-    match probe.request(node, Request::Faults(FaultsRequest { list }), ANSWER_LIMIT).await? {
-        Reply::Faults(report) => Ok(Standing { node: node.id, list: report.list, place }),
+    match probe.request(node, Request::Faults(FaultsRequest { list }), REQUEST_TIMEOUT).await? {
+        Reply::Faults(report) => Ok(NodeFaultList { node: node.id, list: report.list, delivery }),
         Reply::Failed(failure) => Err(failure.to_string()),
-        _ => Err("answered nonsense".into()),
+        _ => Err("unexpected response".into()),
     }
 }
 
-async fn read_one(testnet: &Testnet, node: &Node, probe: &Probe) -> Result<Standing, FaultError> {
+async fn read_one(
+    testnet: &Testnet,
+    node: &TestnetNode,
+    probe: &NodeProbe,
+) -> Result<NodeFaultList, FaultError> {
     let not_allowed =
         || FaultError::NotAllowed { testnet: testnet.name().to_owned(), node: node.id };
-    let place = place(testnet, node)?;
-    if place != Place::InForce {
-        // nobody would obey the file
+    let delivery = delivery_for(testnet, node)?;
+    if delivery != FaultDelivery::Active {
+        // The node would ignore the file.
         if !testnet.spec().allow_faults {
             return Err(not_allowed());
         }
         let list = read_file(node)?;
-        return Ok(Standing { node: node.id, list, place });
+        return Ok(NodeFaultList { node: node.id, list, delivery });
     }
     let request = Request::Faults(FaultsRequest { list: None });
-    let unheard = |reason| FaultError::Unheard { node: node.id, reason };
-    match probe.request(node, request, ANSWER_LIMIT).await.map_err(unheard)? {
-        Reply::Faults(report) => Ok(Standing { node: node.id, list: report.list, place }),
+    let read_failed = |reason| FaultError::ReadFailed { node: node.id, reason };
+    match probe.request(node, request, REQUEST_TIMEOUT).await.map_err(read_failed)? {
+        Reply::Faults(report) => Ok(NodeFaultList { node: node.id, list: report.list, delivery }),
         Reply::Failed(failure) if failure.code == ErrorCode::FaultsNotAllowed => Err(not_allowed()),
-        Reply::Failed(failure) => Err(unheard(failure.to_string())),
-        _ => Err(unheard("it answered nonsense".into())),
+        Reply::Failed(failure) => Err(read_failed(failure.to_string())),
+        _ => Err(read_failed("unexpected response".into())),
     }
 }
 
-fn place(testnet: &Testnet, node: &Node) -> Result<Place, FileError> {
+fn delivery_for(testnet: &Testnet, node: &TestnetNode) -> Result<FaultDelivery, FileError> {
     Ok(match node.condition()? {
-        Condition::Running(_) if certificates::has_expired(testnet, node).unwrap_or(false) => {
-            Place::FileOfExpired
+        ProcessCondition::Running(_)
+            if certificates::has_expired(testnet, node).unwrap_or(false) =>
+        {
+            FaultDelivery::FileOfExpired
         }
-        Condition::Running(_) => Place::InForce,
-        Condition::Paused(_) => Place::FileOfPaused,
-        Condition::Stopped | Condition::Dead => Place::FileOfStopped,
+        ProcessCondition::Running(_) => FaultDelivery::Active,
+        ProcessCondition::Paused(_) => FaultDelivery::FileOfPaused,
+        ProcessCondition::Stopped | ProcessCondition::Dead => FaultDelivery::FileOfStopped,
     })
 }
 
-fn read_file(node: &Node) -> Result<FaultList, FaultError> {
+fn read_file(node: &TestnetNode) -> Result<FaultList, FaultError> {
     let path = node.faults();
     let text = files::read(&path)?.unwrap_or_default();
     FaultList::parse(&text).map_err(|reason| FaultError::Malformed { path, reason })
 }
 
-/// A list that commands nothing leaves no file, as with a node itself.
-fn write_file(node: &Node, list: &FaultList) -> Result<(), FileError> {
+/// Writes the fault file, or removes it if the list is empty, as the node itself does.
+fn write_file(node: &TestnetNode, list: &FaultList) -> Result<(), FileError> {
     let path = node.faults();
     if *list == FaultList::default() {
         return files::remove(&path);
     }
-    files::write(&path, &list.text(), files::PUBLIC)
+    files::write(&path, &list.to_toml(), files::PUBLIC)
 }
 
-/// How long a node may take to answer. It writes a small file.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+/// Timeout of a fault request, for which the node writes a small file.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,11 +1,11 @@
-//! A running testnet gets another node, or lets one go.
+//! Adds nodes to and removes nodes from a running testnet.
 //!
-//! What moves is the cluster's business and the operator's ([`atoll_ring::Plan`]); here it is files, ports and processes.
-//! [`add`] ends with a node that is registered, runs, and owns nothing yet; [`retire`] begins when the ring has let the
-//! node go.
+//! This module handles files, ports and processes; the cluster moves the data
+//! ([`atoll_ring::Plan`]). [`add`] leaves a node registered and running but without partitions.
+//! [`retire`] is called after the node has left the ring.
 //!
-//! The ring also changes without us: `atoll cluster leave` knows nothing of a testnet. `take_over`
-//! hears of it from the nodes.
+//! The ring can also change through `atoll cluster leave`, which is unaware of testnets.
+//! `sync_removed_nodes` detects such changes.
 
 use std::{
     collections::BTreeSet,
@@ -15,92 +15,93 @@ use std::{
 };
 
 use atoll_client::{Client, ProposeError, View};
-use atoll_ring::{Command, MemberState, NodeId};
+use atoll_ring::{MemberState, MembershipCommand, NodeId};
 use tokio::time::Instant;
 
 use crate::{
     NODES_MAX, NoPorts,
-    credentials::{self, CredentialsError},
-    event::{Event, Hear},
+    credentials::{self, TestnetCredentialsError},
+    event::{EventSink, TestnetEvent},
     files::FileError,
-    grown::Added,
-    home::Home,
-    node::Node,
+    membership::AddedNode,
+    node::TestnetNode,
     ports,
     start::{self, Launcher, StartError},
+    state_dir::StateDir,
     status, stop,
-    testnet::{OpenError, Testnet},
+    testnet::{Testnet, TestnetOpenError},
     up::{UpError, taken_by_others},
 };
 
-/// Why there is no further node. Unless it says that the node is registered, nothing was changed.
+/// An error from adding a node. Nothing was changed unless the error states that the node is
+/// registered.
 #[derive(Debug, thiserror::Error)]
 pub enum AddError {
-    /// The testnet.
+    /// The testnet cannot be opened or locked.
     #[error(transparent)]
-    Open(#[from] OpenError),
-    /// The ring does not take it.
+    Open(#[from] TestnetOpenError),
+    /// The cluster rejected the registration.
     #[error("{0}")]
     Propose(#[from] ProposeError),
     /// The private key of the testnet's certificate authority is missing.
-    #[error("this testnet was started without keeping the key that signs for new nodes")]
+    #[error("cannot sign a certificate for the new node: the testnet's CA key is missing")]
     NoAuthority,
-    /// Enough.
-    #[error("a testnet has at most {NODES_MAX} nodes, those that are gone included")]
+    /// All node IDs are used.
+    #[error("a testnet can have at most {NODES_MAX} nodes, including removed ones")]
     TooMany,
-    /// No port.
+    /// No port is free.
     #[error(transparent)]
     NoPorts(#[from] NoPorts),
-    /// Looking for ports.
+    /// The ports of other testnets cannot be determined.
     #[error(transparent)]
     Up(#[from] UpError),
-    /// Certificates, configurations.
+    /// The node's credentials cannot be written.
     #[error(transparent)]
-    Credentials(#[from] CredentialsError),
-    /// A file.
+    Credentials(#[from] TestnetCredentialsError),
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The members do not show the view of the registration.
-    #[error("{node} is registered, and no member shows it yet")]
-    NotShown {
-        /// Which node.
+    /// No member returned a view that includes the registration.
+    #[error("{node} was registered, but does not appear in any member's view yet")]
+    NotVisible {
+        /// The node.
         node: NodeId,
     },
-    /// It is registered, and its process is not ready.
-    #[error("{node} is registered, but: {source}")]
+    /// The node is registered, but its process did not become ready.
+    #[error("{node} was registered but did not start: {source}")]
     Start {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// Why.
+        /// The cause.
         source: Box<StartError>,
     },
 }
 
-/// Registers another node, writes what it needs, starts it, and waits until it is ready. It owns nothing yet. If it was cut
-/// short before, with a node registered and not ready, it goes on with that one.
+/// Registers a new node, writes its credentials, starts it and waits until it is ready. The node
+/// owns no partitions yet. Resumes an earlier `add` that was interrupted after the registration.
 ///
 /// # Errors
 /// See [`AddError`].
 pub async fn add(
-    home: &Home,
+    state_dir: &StateDir,
     testnet: &mut Testnet,
     launcher: &Launcher,
     client: &Arc<Client>,
     zone: Option<String>,
     interrupted: impl Future<Output = ()>,
-    hear: Hear<'_>,
-) -> Result<Node, AddError> {
+    on_event: EventSink<'_>,
+) -> Result<TestnetNode, AddError> {
     let _lock = testnet.lock(launcher.lock_limit()).await?;
     testnet.reload()?;
     if !credentials::can_sign(testnet) {
         return Err(AddError::NoAuthority);
     }
-    let view = client.refresh(ANSWER_LIMIT).await;
-    let cut_short = testnet.grown().adding.clone();
-    let added = match cut_short.filter(|added| is_registered(&view, added, zone.as_deref())) {
+    let view = client.refresh(REFRESH_TIMEOUT).await;
+    let interrupted_add = testnet.membership_changes().adding.clone();
+    let added = match interrupted_add.filter(|added| is_registered(&view, added, zone.as_deref())) {
         Some(added) => added,
         None => {
-            let added = place(home, testnet, &view, zone)?;
+            let added = allocate_node(state_dir, testnet, &view, zone)?;
             testnet.begin_adding(added.clone())?;
             added
         }
@@ -113,17 +114,18 @@ pub async fn add(
     testnet.grow(added)?;
     let new = testnet.select(&[node])?.remove(0);
     credentials::issue_added(testnet, &new, &view)?;
-    credentials::seeds(testnet)?;
-    hear(Event::Registered { node, address: new.address, zone: new.zone.clone() });
-    start::start(testnet, launcher, vec![new.clone()], interrupted, hear)
+    credentials::write_seeds(testnet)?;
+    on_event(TestnetEvent::Registered { node, address: new.address, zone: new.zone.clone() });
+    start::start(testnet, launcher, vec![new.clone()], interrupted, on_event)
         .await
         .map_err(|source| AddError::Start { node, source: Box::new(source) })?;
     testnet.end_adding()?;
     Ok(new)
 }
 
-/// Whether a node is registered and no more: an `add` was cut short behind that. With a zone, only if it is that one.
-fn is_registered(view: &View, added: &Added, zone: Option<&str>) -> bool {
+/// Returns true if the node is registered but has not joined, as after an interrupted `add`. If
+/// `zone` is given, it must match.
+fn is_registered(view: &View, added: &AddedNode, zone: Option<&str>) -> bool {
     view.member(added.node).is_some_and(|member| {
         member.state == MemberState::Joining
             && member.address == address(added)
@@ -131,104 +133,107 @@ fn is_registered(view: &View, added: &Added, zone: Option<&str>) -> bool {
     })
 }
 
-fn address(added: &Added) -> SocketAddr {
+fn address(added: &AddedNode) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, added.port).into()
 }
 
-/// Ends a node that the ring has let go, and forgets it. Its folder stays. One that was forgotten before stays so.
+/// Stops a node that has left the ring and removes it from the testnet. Keeps its directory.
+/// Idempotent.
 ///
 /// # Errors
-/// See [`OpenError`].
+/// See [`TestnetOpenError`].
 pub async fn retire(
     testnet: &mut Testnet,
     launcher: &Launcher,
     node: NodeId,
-    hear: Hear<'_>,
-) -> Result<(), OpenError> {
+    on_event: EventSink<'_>,
+) -> Result<(), TestnetOpenError> {
     let _lock = testnet.lock(launcher.lock_limit()).await?;
     testnet.reload()?;
-    if testnet.grown().gone.contains(&node) {
+    if testnet.membership_changes().gone.contains(&node) {
         return Ok(());
     }
     let nodes = testnet.select(&[node])?;
-    forget(testnet, nodes, launcher.stop_limit, hear).await
+    forget(testnet, nodes, launcher.stop_limit, on_event).await
 }
 
-/// Forgets the nodes that the ring has let go since somebody last looked: those that were told so when they were started, and
-/// those of which the others say it. Gives all that are gone. The lock must be held.
+/// Removes from the testnet all nodes that have left the ring: those in `known_removed`, which
+/// found out at startup, and those that the current view lists as removed. Returns all removed
+/// nodes. The lock must be held.
 ///
 /// # Errors
-/// See [`OpenError`].
-pub(crate) async fn take_over(
+/// See [`TestnetOpenError`].
+pub(crate) async fn sync_removed_nodes(
     testnet: &Testnet,
-    told: &BTreeSet<NodeId>,
+    known_removed: &BTreeSet<NodeId>,
     stop_limit: Duration,
-    hear: Hear<'_>,
-) -> Result<BTreeSet<NodeId>, OpenError> {
+    on_event: EventSink<'_>,
+) -> Result<BTreeSet<NodeId>, TestnetOpenError> {
     let view = status::ring(testnet).await?;
     let mut testnet = testnet.clone();
     testnet.reload()?;
     let mut gone = testnet.nodes();
     gone.retain(|node| {
         let is_removed = |view: &Arc<View>| view.removed_since(node.id).is_some();
-        told.contains(&node.id) || view.as_ref().is_some_and(is_removed)
+        known_removed.contains(&node.id) || view.as_ref().is_some_and(is_removed)
     });
     if !gone.is_empty() {
-        forget(&mut testnet, gone.clone(), stop_limit, hear).await?;
+        forget(&mut testnet, gone.clone(), stop_limit, on_event).await?;
     }
     for node in gone {
-        hear(Event::NoMember { node: node.id, folder: node.folder().to_owned() });
+        on_event(TestnetEvent::LeftRing { node: node.id, dir: node.dir().to_owned() });
     }
-    Ok(testnet.grown().gone.clone())
+    Ok(testnet.membership_changes().gone.clone())
 }
 
-/// Ends nodes that the ring has let go, as far as they have not ended by themselves, and writes down that they are gone.
+/// Stops nodes that have left the ring, unless they exit on their own, and records their removal.
 async fn forget(
     testnet: &mut Testnet,
-    nodes: Vec<Node>,
+    nodes: Vec<TestnetNode>,
     stop_limit: Duration,
-    hear: Hear<'_>,
-) -> Result<(), OpenError> {
-    // whoever is stopped before it has heard that it was let go would take itself for a member when it is started again
+    on_event: EventSink<'_>,
+) -> Result<(), TestnetOpenError> {
+    // A node that is stopped before it learns of its removal would consider itself a member after a
+    // restart.
     for node in &nodes {
-        node.process().ended(TOLD_LIMIT).await?;
+        node.process().wait_for_exit(SELF_EXIT_TIMEOUT).await?;
     }
-    stop::stop_rest(nodes.clone(), stop_limit, hear).await?;
+    stop::stop_rest(nodes.clone(), stop_limit, on_event).await?;
     for node in nodes {
         testnet.shrink(node.id)?;
     }
-    Ok(credentials::seeds(testnet)?)
+    Ok(credentials::write_seeds(testnet)?)
 }
 
-/// An id that nobody has or had, a port that nobody uses, and the zone with the fewest nodes if none was named.
-fn place(
-    home: &Home,
+/// Chooses an unused ID, a free port and, unless `zone` is given, the zone with the fewest nodes.
+fn allocate_node(
+    state_dir: &StateDir,
     testnet: &Testnet,
     view: &View,
     zone: Option<String>,
-) -> Result<Added, AddError> {
+) -> Result<AddedNode, AddError> {
     let members = view.members().iter().map(|member| member.id);
     let removed = view.removed().iter().map(|gone| gone.id);
     let invited = view.invitations().iter().map(|open| open.node);
-    let ours = testnet.everybody().into_iter().map(|node| node.id);
+    let ours = testnet.all_nodes().into_iter().map(|node| node.id);
     let highest = members.chain(removed).chain(invited).chain(ours).max();
     let node = NodeId(highest.map_or(0, |node| node.0) + 1);
     if node.0 > NODES_MAX {
         return Err(AddError::TooMany);
     }
-    let taken = taken_by_others(home, testnet.name())?;
-    let ours: Vec<u16> = testnet.everybody().iter().map(|node| node.address.port()).collect();
+    let taken = taken_by_others(state_dir, testnet.name())?;
+    let ours: Vec<u16> = testnet.all_nodes().iter().map(|node| node.address.port()).collect();
     let first = testnet.spec().first_port;
     let own = u32::from(first) + node.0 - 1;
-    let is_good = |port: &u16| {
+    let is_available = |port: &u16| {
         !ours.contains(port)
             && !taken.iter().any(|block| block.contains(&u32::from(*port)))
             && ports::is_free(*port)
     };
     let from = u16::try_from(own).unwrap_or(u16::MAX);
-    let port = (from..=u16::MAX).find(is_good).ok_or(NoPorts { base_port: from, nodes: 1 })?;
+    let port = (from..=u16::MAX).find(is_available).ok_or(NoPorts { base_port: from, nodes: 1 })?;
     let zone = zone.unwrap_or_else(|| emptiest_zone(view));
-    Ok(Added { node, port, zone })
+    Ok(AddedNode { node, port, zone })
 }
 
 fn emptiest_zone(view: &View) -> String {
@@ -242,38 +247,40 @@ fn emptiest_zone(view: &View) -> String {
     zones.into_iter().min().map_or_else(|| "z1".into(), |(_, zone)| zone.to_owned())
 }
 
-/// Invites the node and registers it at once: the operator may speak for it.
-async fn register(client: &Arc<Client>, added: &Added) -> Result<Arc<View>, AddError> {
-    let Added { node, zone, .. } = added.clone();
+/// Invites the node and immediately registers it, which an operator may do on its behalf.
+async fn register(client: &Arc<Client>, added: &AddedNode) -> Result<Arc<View>, AddError> {
+    let AddedNode { node, zone, .. } = added.clone();
     let invitation = rand::random();
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let expires = now.unwrap_or_default() + INVITED_FOR;
+    let expires = now.unwrap_or_default() + INVITATION_TTL;
     let expires_ms = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
-    client.propose(&Command::Invite { invitation, node, expires_ms }, PROPOSE_LIMIT).await?;
+    client
+        .propose(&MembershipCommand::Invite { invitation, node, expires_ms }, PROPOSE_TIMEOUT)
+        .await?;
     let address = address(added);
-    let register = Command::Register { invitation, node, address, zone, weight: 1 };
-    let epoch = client.propose(&register, PROPOSE_LIMIT).await?;
-    let deadline = Instant::now() + SHOWN_LIMIT;
+    let register = MembershipCommand::Register { invitation, node, address, zone, weight: 1 };
+    let epoch = client.propose(&register, PROPOSE_TIMEOUT).await?;
+    let deadline = Instant::now() + VIEW_TIMEOUT;
     loop {
-        let shown = client.view_of(epoch, SHOWN_LIMIT).await;
-        if let Some(view) = shown.filter(|view| view.member(node).is_some()) {
+        let latest = client.wait_for_epoch(epoch, VIEW_TIMEOUT).await;
+        if let Some(view) = latest.filter(|view| view.member(node).is_some()) {
             return Ok(view);
         }
         if Instant::now() >= deadline {
-            return Err(AddError::NotShown { node });
+            return Err(AddError::NotVisible { node });
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// How long the node may take to hear from the others that it was let go, upon which it ends by itself.
-const TOLD_LIMIT: Duration = Duration::from_secs(5);
+/// Time allowed for a removed node to learn of its removal and exit.
+const SELF_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Long enough to register at once.
-const INVITED_FOR: Duration = Duration::from_secs(60);
+/// The invitation is used immediately, so it can be short-lived.
+const INVITATION_TTL: Duration = Duration::from_secs(60);
 
-const PROPOSE_LIMIT: Duration = Duration::from_secs(12);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(12);
 
-const SHOWN_LIMIT: Duration = Duration::from_secs(5);
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);

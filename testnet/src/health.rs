@@ -1,98 +1,99 @@
-//! What a look at a testnet amounts to: who hears whom, who is cut off, and whether all is well.
+//! Derives link status and overall health from a snapshot of a testnet.
 //!
-//! Nodes ping each other, and each says of every other whether it has an answer and how long that took. A ping goes there
-//! and back: if one direction is cut, neither hears the other. A node that is dead or paused is not cut off: nobody hears
-//! it, and its state says why. So a link is judged only between nodes that are ready.
+//! Each node pings the others and reports reachability and round-trip time. A one-way cut fails the
+//! pings in both directions. Dead and paused nodes are unreachable for another reason, so links are
+//! evaluated only between ready nodes.
 
-use atoll_ring::{NodeId, Owners};
+use atoll_ring::{NodeId, PartitionOwners};
 
-use crate::status::{Look, NodeReport, State};
+use crate::status::{NodeReport, TestnetNodeState, TestnetSnapshot};
 
-/// How one node hears another.
+/// The status of a link, as observed by one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Hearing {
-    /// It answers.
-    Well {
-        /// The smoothed round trip of its pings; 0 = not measured yet.
+pub enum LinkStatus {
+    /// The peer responds.
+    Healthy {
+        /// The smoothed round-trip time in microseconds, or 0 if not measured yet.
         micros: u32,
     },
-    /// It answers, later than it could on one machine.
-    Slowly {
-        /// The same.
+    /// The peer responds more slowly than expected on one machine.
+    Slow {
+        /// The smoothed round-trip time in microseconds.
         micros: u32,
     },
-    /// Not at all.
-    Not {
-        /// Why, in the words of the node.
-        why: String,
+    /// The peer does not respond.
+    Down {
+        /// The reason that the node reported.
+        reason: String,
     },
-    /// Nobody says.
-    Unsaid,
+    /// The node reported nothing about this peer.
+    Unknown,
 }
 
-/// How a ready node is connected with the other ready nodes.
+/// The connectivity of a ready node to the other ready nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Net {
-    /// Those it does not hear, or that do not hear it.
+pub struct NodeConnectivity {
+    /// Peers whose link is down in either direction.
     pub cut: Vec<NodeId>,
-    /// Those it hears slowly, or that hear it slowly, and the longer round trip in microseconds.
+    /// Peers whose link is slow in either direction, with the longer round trip in microseconds.
     pub slow: Vec<(NodeId, u32)>,
-    /// With how many it is not cut.
+    /// The number of connected peers.
     pub connected: usize,
 }
 
-/// Something that is not as it should be with a node.
+/// A condition that makes a node unhealthy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Flaw {
-    /// It does not serve.
+pub enum NodeProblem {
+    /// The node is not ready.
     NotReady,
-    /// It is cut off from others that serve.
+    /// The node cannot reach some other ready node.
     Cut,
-    /// It has lost something, and part of its answers does not count.
-    InDoubt,
-    /// It takes no writes.
+    /// The node is recovering from data loss, and some of its data is unverified.
+    Recovering,
+    /// The node rejects writes.
     ReadOnly,
 }
 
-impl Look {
-    /// What is known of a node.
+impl TestnetSnapshot {
+    /// Returns the report of a node.
     #[must_use]
     pub fn report(&self, node: NodeId) -> Option<&NodeReport> {
         self.reports.iter().find(|report| report.node.id == node)
     }
 
-    /// How one node hears another, as it says itself.
+    /// Returns the status of the link to `other`, as reported by `observer`.
     #[must_use]
-    pub fn hearing(&self, hearer: NodeId, other: NodeId) -> Hearing {
-        let status = self.report(hearer).and_then(|report| report.status.as_ref());
+    pub fn link_status(&self, observer: NodeId, other: NodeId) -> LinkStatus {
+        let status = self.report(observer).and_then(|report| report.status.as_ref());
         let peers = status.map_or(&[][..], |status| &status.peers);
         match peers.iter().find(|peer| peer.node == other.0) {
-            None => Hearing::Unsaid,
-            Some(peer) if !peer.up => Hearing::Not { why: peer.reason.clone() },
+            None => LinkStatus::Unknown,
+            Some(peer) if !peer.up => LinkStatus::Down { reason: peer.reason.clone() },
             Some(peer) if peer.round_trip_micros < SLOW_MICROS => {
-                Hearing::Well { micros: peer.round_trip_micros }
+                LinkStatus::Healthy { micros: peer.round_trip_micros }
             }
-            Some(peer) => Hearing::Slowly { micros: peer.round_trip_micros },
+            Some(peer) => LinkStatus::Slow { micros: peer.round_trip_micros },
         }
     }
 
-    /// How a node is connected; none if it is not ready itself.
+    /// Returns a node's connectivity, or `None` if it is not ready.
     #[must_use]
-    pub fn net(&self, node: NodeId) -> Option<Net> {
-        if self.report(node)?.state != State::Ready {
+    pub fn net(&self, node: NodeId) -> Option<NodeConnectivity> {
+        if self.report(node)?.state != TestnetNodeState::Ready {
             return None;
         }
-        let mut net = Net::default();
-        for other in self.reports.iter().filter(|other| other.state == State::Ready) {
+        let mut net = NodeConnectivity::default();
+        for other in self.reports.iter().filter(|other| other.state == TestnetNodeState::Ready) {
             let other = other.node.id;
             if other == node {
                 continue;
             }
-            let both = [self.hearing(node, other), self.hearing(other, node)];
-            let is_cut = both.iter().any(|hearing| matches!(hearing, Hearing::Not { .. }));
-            let slowest = both.iter().filter_map(|hearing| match hearing {
-                Hearing::Slowly { micros } => Some(*micros),
-                Hearing::Well { .. } | Hearing::Not { .. } | Hearing::Unsaid => None,
+            let both = [self.link_status(node, other), self.link_status(other, node)];
+            let is_cut =
+                both.iter().any(|link_status| matches!(link_status, LinkStatus::Down { .. }));
+            let slowest = both.iter().filter_map(|link_status| match link_status {
+                LinkStatus::Slow { micros } => Some(*micros),
+                LinkStatus::Healthy { .. } | LinkStatus::Down { .. } | LinkStatus::Unknown => None,
             });
             match slowest.max() {
                 _ if is_cut => net.cut.push(other),
@@ -104,52 +105,56 @@ impl Look {
         Some(net)
     }
 
-    /// Whether a node can be reached by others: it is ready, and not cut off from all that are.
+    /// Returns true if the node is ready and is not cut off from all other ready nodes.
     #[must_use]
-    pub fn is_within_reach(&self, node: NodeId) -> bool {
+    pub fn is_reachable(&self, node: NodeId) -> bool {
         self.net(node).is_some_and(|net| net.cut.is_empty() || net.connected > 0)
     }
 
-    /// The part of all copies that a node owns, 0 to 1; none as long as the ring is not known.
+    /// Returns the node's fraction of all partition replicas, or `None` if the view is unknown.
     #[must_use]
     pub fn share(&self, node: NodeId) -> Option<f64> {
         let view = self.view.as_ref()?;
         let (mut own, mut all) = (0u32, 0u32);
         for partition in view.partitions().all() {
-            let (Owners::One(owners) | Owners::Joint { old: owners, .. }) = view.owners(partition);
+            let (PartitionOwners::One(owners) | PartitionOwners::Joint { old: owners, .. }) =
+                view.owners(partition);
             own += u32::from(owners.contains(&node));
             all += u32::try_from(owners.len()).unwrap_or(u32::MAX);
         }
         (all > 0).then(|| f64::from(own) / f64::from(all))
     }
 
-    /// What is wrong with a node, the worst first.
+    /// Returns a node's problems, most severe first.
     #[must_use]
-    pub fn flaws(&self, report: &NodeReport) -> Vec<Flaw> {
-        let Some(status) = report.status.as_ref().filter(|_| report.state == State::Ready) else {
-            return vec![Flaw::NotReady];
+    pub fn problems(&self, report: &NodeReport) -> Vec<NodeProblem> {
+        let Some(status) =
+            report.status.as_ref().filter(|_| report.state == TestnetNodeState::Ready)
+        else {
+            return vec![NodeProblem::NotReady];
         };
         let is_cut = self.net(report.node.id).is_some_and(|net| !net.cut.is_empty());
-        let is_in_doubt = status.partitions_in_doubt > 0
-            || status.keys_in_doubt > 0
+        let is_recovering = status.unverified_partitions > 0
+            || status.unverified_keys > 0
             || status.quarantined_ranges > 0;
-        let flaws = [
-            (is_cut, Flaw::Cut),
-            (is_in_doubt, Flaw::InDoubt),
-            (!status.read_only.is_empty(), Flaw::ReadOnly),
+        let problems = [
+            (is_cut, NodeProblem::Cut),
+            (is_recovering, NodeProblem::Recovering),
+            (!status.read_only.is_empty(), NodeProblem::ReadOnly),
         ];
-        flaws.into_iter().filter_map(|(is_so, flaw)| is_so.then_some(flaw)).collect()
+        problems.into_iter().filter_map(|(applies, problem)| applies.then_some(problem)).collect()
     }
 
-    /// Whether nothing is wrong with any node. A slow link is no flaw: a busy machine has them.
+    /// Returns true if no node has a problem. Slow links do not count, because they are common on a
+    /// busy machine.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        self.reports.iter().all(|report| self.flaws(report).is_empty())
+        self.reports.iter().all(|report| self.problems(report).is_empty())
     }
 }
 
-/// A round trip on one machine takes a fifth of a millisecond, a few milliseconds if the node has much to do. What takes this
-/// long was slowed on purpose, or the machine is overloaded.
+/// The round-trip time from which a link counts as slow. A local round trip takes about 0.2 ms, or
+/// a few milliseconds under load, so this indicates an injected delay or an overloaded machine.
 pub const SLOW_MICROS: u32 = 20_000;
 
 #[cfg(test)]
@@ -161,7 +166,7 @@ mod tests {
     use atoll_wire::PeerStatus;
 
     use super::*;
-    use crate::node::Node;
+    use crate::node::TestnetNode;
 
     fn member(id: NodeId) -> Member {
         Member {
@@ -174,20 +179,20 @@ mod tests {
         }
     }
 
-    /// Nodes 1 to `states.len()`, each of which hears all ready others in 200 µs.
-    fn look(states: &[State]) -> Look {
+    /// Builds nodes 1 to `states.len()`, each with a 200 µs round trip to all ready peers.
+    fn make_snapshot(states: &[TestnetNodeState]) -> TestnetSnapshot {
         let ids = || (1..).map(NodeId).zip(states);
-        let report = |(id, state): (NodeId, &State)| NodeReport {
-            node: Node::new(Path::new("/"), member(id)),
+        let report = |(id, state): (NodeId, &TestnetNodeState)| NodeReport {
+            node: TestnetNode::new(Path::new("/"), member(id)),
             state: *state,
             pid: None,
-            status: (*state == State::Ready).then(|| NodeStatus {
+            status: (*state == TestnetNodeState::Ready).then(|| NodeStatus {
                 node: id.0,
                 peers: ids()
                     .filter(|(other, _)| *other != id)
                     .map(|(other, state)| PeerStatus {
                         node: other.0,
-                        up: *state == State::Ready,
+                        up: *state == TestnetNodeState::Ready,
                         round_trip_micros: 200,
                         hints: 0,
                         reason: String::new(),
@@ -196,71 +201,79 @@ mod tests {
                 ..NodeStatus::default()
             }),
         };
-        Look { reports: ids().map(report).collect(), view: None }
+        TestnetSnapshot { reports: ids().map(report).collect(), view: None }
     }
 
-    fn status(look: &mut Look, node: u32) -> &mut NodeStatus {
-        look.reports[node as usize - 1].status.as_mut().unwrap()
+    fn status(snapshot: &mut TestnetSnapshot, node: u32) -> &mut NodeStatus {
+        snapshot.reports[node as usize - 1].status.as_mut().unwrap()
     }
 
-    fn peer(look: &mut Look, hearer: u32, other: u32) -> &mut PeerStatus {
-        let peers = &mut status(look, hearer).peers;
+    fn peer(snapshot: &mut TestnetSnapshot, observer: u32, other: u32) -> &mut PeerStatus {
+        let peers = &mut status(snapshot, observer).peers;
         peers.iter_mut().find(|peer| peer.node == other).unwrap()
     }
 
-    use State::{Dead, Paused, Ready, Starting, Stopped};
+    use TestnetNodeState::{Dead, Paused, Ready, Starting, Stopped};
 
-    /// One that does not hear is enough for a cut, both sides show it, and others do not.
     #[test]
-    fn a_cut_link_shows_on_both_sides() {
-        let mut look = look(&[Ready, Ready, Ready]);
-        assert!(look.is_healthy());
-        peer(&mut look, 1, 2).up = false;
-        assert_eq!(look.net(NodeId(1)).unwrap().cut, [NodeId(2)]);
-        assert_eq!(look.net(NodeId(2)).unwrap().cut, [NodeId(1)]);
-        assert_eq!(look.net(NodeId(3)).unwrap(), Net { connected: 2, ..Net::default() });
-        assert!(!look.is_healthy());
-        assert!(look.is_within_reach(NodeId(1)), "n3 still hears it");
-        peer(&mut look, 3, 1).up = false;
-        assert!(!look.is_within_reach(NodeId(1)), "nobody hears it");
+    fn link_down_in_one_direction_is_cut_on_both_sides() {
+        let mut snapshot = make_snapshot(&[Ready, Ready, Ready]);
+        assert!(snapshot.is_healthy());
+        peer(&mut snapshot, 1, 2).up = false;
+        assert_eq!(snapshot.net(NodeId(1)).unwrap().cut, [NodeId(2)]);
+        assert_eq!(snapshot.net(NodeId(2)).unwrap().cut, [NodeId(1)]);
+        assert_eq!(
+            snapshot.net(NodeId(3)).unwrap(),
+            NodeConnectivity { connected: 2, ..NodeConnectivity::default() }
+        );
+        assert!(!snapshot.is_healthy());
+        assert!(snapshot.is_reachable(NodeId(1)), "n3 still reaches it");
+        peer(&mut snapshot, 3, 1).up = false;
+        assert!(!snapshot.is_reachable(NodeId(1)), "no node reaches it");
     }
 
-    /// Who is dead, paused or starting is not cut off, and neither are those that do not hear it.
     #[test]
-    fn the_dead_are_not_cut_off() {
+    fn nodes_that_are_not_ready_do_not_count_as_cut_links() {
         for state in [Dead, Paused, Stopped, Starting] {
-            let look = look(&[Ready, state, Ready]);
-            assert_eq!(look.net(NodeId(1)).unwrap(), Net { connected: 1, ..Net::default() });
-            assert_eq!(look.net(NodeId(2)), None);
-            assert_eq!(look.flaws(&look.reports[1]), [Flaw::NotReady]);
-            assert!(look.flaws(&look.reports[0]).is_empty());
-            assert!(!look.is_healthy() && !look.is_within_reach(NodeId(2)));
+            let snapshot = make_snapshot(&[Ready, state, Ready]);
+            assert_eq!(
+                snapshot.net(NodeId(1)).unwrap(),
+                NodeConnectivity { connected: 1, ..NodeConnectivity::default() }
+            );
+            assert_eq!(snapshot.net(NodeId(2)), None);
+            assert_eq!(snapshot.problems(&snapshot.reports[1]), [NodeProblem::NotReady]);
+            assert!(snapshot.problems(&snapshot.reports[0]).is_empty());
+            assert!(!snapshot.is_healthy() && !snapshot.is_reachable(NodeId(2)));
         }
-        assert!(look(&[Ready]).is_within_reach(NodeId(1)), "a single node is cut off from nobody");
+        assert!(make_snapshot(&[Ready]).is_reachable(NodeId(1)), "a single node is never cut off");
     }
 
-    /// The slower of two directions counts. Slow is not broken.
     #[test]
-    fn slow_links() {
-        let mut look = look(&[Ready, Ready]);
-        peer(&mut look, 1, 2).round_trip_micros = SLOW_MICROS - 1;
-        peer(&mut look, 2, 1).round_trip_micros = 41_000;
-        assert_eq!(look.hearing(NodeId(1), NodeId(2)), Hearing::Well { micros: SLOW_MICROS - 1 });
-        assert_eq!(look.hearing(NodeId(2), NodeId(1)), Hearing::Slowly { micros: 41_000 });
+    fn slow_link_uses_longer_round_trip_and_is_still_healthy() {
+        let mut snapshot = make_snapshot(&[Ready, Ready]);
+        peer(&mut snapshot, 1, 2).round_trip_micros = SLOW_MICROS - 1;
+        peer(&mut snapshot, 2, 1).round_trip_micros = 41_000;
+        assert_eq!(
+            snapshot.link_status(NodeId(1), NodeId(2)),
+            LinkStatus::Healthy { micros: SLOW_MICROS - 1 }
+        );
+        assert_eq!(snapshot.link_status(NodeId(2), NodeId(1)), LinkStatus::Slow { micros: 41_000 });
         for (node, other) in [(1, 2), (2, 1)] {
-            assert_eq!(look.net(NodeId(node)).unwrap().slow, [(NodeId(other), 41_000)]);
+            assert_eq!(snapshot.net(NodeId(node)).unwrap().slow, [(NodeId(other), 41_000)]);
         }
-        assert!(look.is_healthy());
-        assert_eq!(look.hearing(NodeId(1), NodeId(9)), Hearing::Unsaid);
+        assert!(snapshot.is_healthy());
+        assert_eq!(snapshot.link_status(NodeId(1), NodeId(9)), LinkStatus::Unknown);
     }
 
-    /// A node that serves may still be no good for part of what is asked of it.
     #[test]
-    fn doubt_and_full_disks_are_flaws() {
-        let mut look = look(&[Ready, Ready]);
-        status(&mut look, 2).keys_in_doubt = 1;
-        status(&mut look, 2).read_only = "1 MiB free".into();
-        assert_eq!(look.flaws(&look.reports[1]), [Flaw::InDoubt, Flaw::ReadOnly]);
-        assert!(!look.is_healthy());
+    fn recovering_or_read_only_node_is_unhealthy() {
+        let mut snapshot = make_snapshot(&[Ready, Ready]);
+        status(&mut snapshot, 2).unverified_keys = 1;
+        status(&mut snapshot, 2).read_only = "1 MiB free".into();
+        assert_eq!(
+            snapshot.problems(&snapshot.reports[1]),
+            [NodeProblem::Recovering, NodeProblem::ReadOnly]
+        );
+        assert!(!snapshot.is_healthy());
     }
 }

@@ -1,10 +1,10 @@
-//! The logs of nodes, as one story.
+//! Reads the logs of several nodes in timestamp order.
 //!
-//! Every line of a node begins with its time, so lines of several nodes can be put in order. A line without a time (a
-//! panic, a refused configuration) stays behind the line before it.
+//! Each log line starts with a timestamp. A line without one, such as a panic or a configuration
+//! error, stays after the line that precedes it.
 //!
-//! [`Logs::read`] orders what has come since the last look. Whoever follows for long may see a line of one node, and with the
-//! next look an earlier one of another. A [`TimeLine`] holds lines back for a moment, so that this does not happen.
+//! [`LogReader::read`] sorts only the lines that are new since the last call, so a later call can
+//! return an earlier line of another node. [`LogMerger`] delays lines briefly to prevent this.
 
 use std::{
     fs,
@@ -16,63 +16,65 @@ use std::{
 use atoll_ring::NodeId;
 use tokio::time::Instant;
 
-use crate::{files::FileError, node::Node, poll};
+use crate::{files::FileError, node::TestnetNode, poll};
 
 /// A line of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
-    /// Whose.
+pub struct LogLine {
+    /// The node that wrote the line.
     pub node: NodeId,
-    /// When: its own time, or that of the line before it; empty if there is none.
+    /// The line's timestamp, or that of the previous line. Empty if there is none.
     pub time: String,
-    /// Without its end.
+    /// The text, without the line terminator.
     pub text: String,
 }
 
-impl Line {
-    /// The text without the time it begins with.
+impl LogLine {
+    /// Returns the text without its leading timestamp.
     #[must_use]
-    pub fn words(&self) -> &str {
+    pub fn message(&self) -> &str {
         match time_of(&self.text) {
-            Some(time) => self.text.split_once(time).map_or("", |(_, words)| words.trim_start()),
+            Some(time) => {
+                self.text.split_once(time).map_or("", |(_, message)| message.trim_start())
+            }
             None => &self.text,
         }
     }
 }
 
-/// Reads the logs of some nodes from where it has stopped.
+/// Reads the logs of several nodes incrementally.
 #[derive(Debug)]
-pub struct Logs {
-    tails: Vec<Tail>,
+pub struct LogReader {
+    tails: Vec<LogTail>,
 }
 
-impl Logs {
-    /// From the beginning of each log.
+impl LogReader {
+    /// Creates a reader positioned at the start of each log.
     #[must_use]
-    pub fn of(nodes: &[Node]) -> Logs {
-        let tail = |node: &Node| Tail {
+    pub fn new(nodes: &[TestnetNode]) -> LogReader {
+        let tail = |node: &TestnetNode| LogTail {
             node: node.id,
             path: node.log(),
             read: 0,
             rest: Vec::new(),
             time: String::new(),
         };
-        Logs { tails: nodes.iter().map(tail).collect() }
+        LogReader { tails: nodes.iter().map(tail).collect() }
     }
 
-    /// All complete lines that have come since the last time, in the order of their times.
+    /// Returns the complete lines written since the last call, sorted by timestamp.
     ///
     /// # Errors
     /// A log cannot be read. One that does not exist yet has no lines.
-    pub fn read(&mut self) -> Result<Vec<Line>, FileError> {
+    pub fn read(&mut self) -> Result<Vec<LogLine>, FileError> {
         let mut lines = Vec::new();
         for tail in &mut self.tails {
-            let texts = tail.read().map_err(FileError::of("read", &tail.path))?;
+            let texts = tail.read().map_err(FileError::context("read", &tail.path))?;
             for text in texts {
                 if let Some(own) = time_of(&text) {
                     own.clone_into(&mut tail.time);
                 }
-                lines.push(Line { node: tail.node, time: tail.time.clone(), text });
+                lines.push(LogLine { node: tail.node, time: tail.time.clone(), text });
             }
         }
         lines.sort_by(|a, b| a.time.cmp(&b.time));
@@ -82,8 +84,8 @@ impl Logs {
     /// Waits for more lines.
     ///
     /// # Errors
-    /// As [`Logs::read`].
-    pub async fn next(&mut self) -> Result<Vec<Line>, FileError> {
+    /// As [`LogReader::read`].
+    pub async fn next(&mut self) -> Result<Vec<LogLine>, FileError> {
         loop {
             let lines = self.read()?;
             if !lines.is_empty() {
@@ -95,73 +97,74 @@ impl Logs {
 }
 
 #[derive(Debug)]
-struct Tail {
+struct LogTail {
     node: NodeId,
     path: PathBuf,
     read: u64,
-    /// The beginning of a line whose end has not come yet.
+    /// An incomplete last line.
     rest: Vec<u8>,
-    /// Of the last line that had one.
+    /// The most recent timestamp.
     time: String,
 }
 
-/// Lines in the order of their times, also while more are coming.
+/// Follows logs and returns their lines in timestamp order.
 #[derive(Debug)]
-pub struct TimeLine {
-    logs: Logs,
-    /// By time, each with the moment at which it was seen.
-    held: Vec<(Instant, Line)>,
+pub struct LogMerger {
+    logs: LogReader,
+    /// Sorted by timestamp, each with the time at which it was read.
+    buffered: Vec<(Instant, LogLine)>,
 }
 
-impl TimeLine {
-    /// Of these logs.
+impl LogMerger {
+    /// Creates a merger for the given logs.
     #[must_use]
-    pub fn of(logs: Logs) -> TimeLine {
-        TimeLine { logs, held: Vec::new() }
+    pub fn new(logs: LogReader) -> LogMerger {
+        LogMerger { logs, buffered: Vec::new() }
     }
 
-    /// Waits for more lines, and for those that might come before them.
+    /// Waits for more lines, and for any lines that might precede them.
     ///
     /// # Errors
-    /// As [`Logs::read`].
-    pub async fn next(&mut self) -> Result<Vec<Line>, FileError> {
+    /// As [`LogReader::read`].
+    pub async fn next(&mut self) -> Result<Vec<LogLine>, FileError> {
         loop {
             let now = Instant::now();
             let read = self.logs.read()?;
             self.hold(read, now);
-            let due = self.due(now);
-            if !due.is_empty() {
-                return Ok(due);
+            let ready = self.take_ready(now);
+            if !ready.is_empty() {
+                return Ok(ready);
             }
             poll::pause().await;
         }
     }
 
-    fn hold(&mut self, lines: Vec<Line>, now: Instant) {
-        self.held.extend(lines.into_iter().map(|line| (now, line)));
-        self.held.sort_by(|(_, a), (_, b)| a.time.cmp(&b.time));
+    fn hold(&mut self, lines: Vec<LogLine>, now: Instant) {
+        self.buffered.extend(lines.into_iter().map(|line| (now, line)));
+        self.buffered.sort_by(|(_, a), (_, b)| a.time.cmp(&b.time));
     }
 
-    /// The last line that was held for long enough, and all before it.
-    fn due(&mut self, now: Instant) -> Vec<Line> {
-        let is_due = |(seen, _): &(Instant, Line)| now >= *seen + HELD_FOR;
-        let count = self.held.iter().rposition(is_due).map_or(0, |last| last + 1);
-        self.held.drain(..count).map(|(_, line)| line).collect()
+    /// Removes and returns the last line that was delayed long enough, and all lines before it.
+    fn take_ready(&mut self, now: Instant) -> Vec<LogLine> {
+        let is_ready = |(received_at, _): &(Instant, LogLine)| now >= *received_at + REORDER_DELAY;
+        let count = self.buffered.iter().rposition(is_ready).map_or(0, |last| last + 1);
+        self.buffered.drain(..count).map(|(_, line)| line).collect()
     }
 }
 
-/// How long a line is held back. A node writes a line at once when it has taken its time, and all logs are read within
-/// milliseconds; a node that was paused between the two is the only one to come later, and then it comes as it comes.
-const HELD_FOR: Duration = Duration::from_millis(300);
+/// The time for which a line is delayed. Nodes write a line immediately after timestamping it, and
+/// all logs are read within milliseconds. A line can still be out of order if its node was paused
+/// between these steps.
+const REORDER_DELAY: Duration = Duration::from_millis(300);
 
-impl Tail {
+impl LogTail {
     fn read(&mut self) -> io::Result<Vec<String>> {
         let mut file = match fs::File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             opened => opened?,
         };
         if file.metadata()?.len() < self.read {
-            self.read = 0; // begun anew
+            self.read = 0; // the log was truncated
             self.rest.clear();
         }
         file.seek(SeekFrom::Start(self.read))?;
@@ -175,12 +178,12 @@ impl Tail {
     }
 }
 
-/// `2026-11-21T02:01:00.123456Z`, possibly coloured.
+/// Returns the leading timestamp, e.g. `2026-11-21T02:01:00.123456Z`, which may be colored.
 fn time_of(line: &str) -> Option<&str> {
     let plain = line.strip_prefix("\x1b[2m").unwrap_or(line);
-    let word = plain.split([' ', '\x1b']).next()?;
-    let dated = word.len() >= 20 && word.starts_with("20") && word.as_bytes()[10] == b'T';
-    dated.then_some(word)
+    let token = plain.split([' ', '\x1b']).next()?;
+    let dated = token.len() >= 20 && token.starts_with("20") && token.as_bytes()[10] == b'T';
+    dated.then_some(token)
 }
 
 #[cfg(test)]
@@ -190,23 +193,23 @@ mod tests {
     use atoll_ring::ClusterId;
 
     use super::*;
-    use crate::{spec::Wish, testnet::Testnet};
+    use crate::{spec::SpecOverrides, testnet::Testnet};
 
-    /// Lines come in the order of their times, those without one stay with their own, half a line waits for its end,
-    /// and a log that begins anew is read anew.
+    /// Also covers lines without a timestamp, incomplete lines and a truncated log.
     #[test]
-    fn one_story() {
-        let folder = tempfile::tempdir().unwrap();
-        let wish = Wish { nodes: Some(2), replicas: Some(1), ..Wish::default() };
-        let asked = wish.settle(ClusterId([7; 16])).unwrap().0;
-        let nodes = Testnet::new(folder.path().to_owned(), asked).nodes();
-        let mut logs = Logs::of(&nodes);
+    fn logs_are_merged_in_timestamp_order() {
+        let dir = tempfile::tempdir().unwrap();
+        let overrides =
+            SpecOverrides { nodes: Some(2), replicas: Some(1), ..SpecOverrides::default() };
+        let spec = overrides.resolve(ClusterId([7; 16])).unwrap().0;
+        let nodes = Testnet::new(dir.path().to_owned(), spec).nodes();
+        let mut logs = LogReader::new(&nodes);
         let append = |node: usize, text: &str| {
-            fs::create_dir_all(nodes[node].folder()).unwrap();
+            fs::create_dir_all(nodes[node].dir()).unwrap();
             let log = fs::OpenOptions::new().create(true).append(true).open(nodes[node].log());
             log.unwrap().write_all(text.as_bytes()).unwrap();
         };
-        let check = |logs: &mut Logs, expected: &[&str]| {
+        let check = |logs: &mut LogReader, expected: &[&str]| {
             let lines = logs.read().unwrap();
             let lines: Vec<String> =
                 lines.iter().map(|line| format!("{} {}", line.node, line.text)).collect();
@@ -231,38 +234,36 @@ mod tests {
         check(&mut logs, &["n1 again"]);
     }
 
-    /// A line that is seen late is put before later ones that are still held, and nothing waits for longer than it must.
     #[test]
-    fn a_time_line_holds_back() {
-        let mut line = TimeLine::of(Logs::of(&[]));
+    fn merger_delays_lines_just_long_enough_to_reorder_them() {
+        let mut line = LogMerger::new(LogReader::new(&[]));
         let begin = Instant::now();
         let at = |ms| begin + Duration::from_millis(ms);
-        let said = |node, time: &str| Line {
+        let log_line = |node, time: &str| LogLine {
             node: NodeId(node),
             time: time.to_owned(),
             text: format!("{time} of n{node}"),
         };
-        let due = |line: &mut TimeLine, ms| -> Vec<String> {
-            line.due(at(ms)).into_iter().map(|line| line.text).collect()
+        let ready_texts = |line: &mut LogMerger, ms| -> Vec<String> {
+            line.take_ready(at(ms)).into_iter().map(|line| line.text).collect()
         };
-        line.hold(vec![said(1, "02"), said(1, "04")], at(0));
-        line.hold(vec![said(2, "01"), said(2, "03")], at(200));
-        assert!(due(&mut line, 299).is_empty());
-        line.hold(vec![said(3, "05")], at(299));
-        assert_eq!(due(&mut line, 300), ["01 of n2", "02 of n1", "03 of n2", "04 of n1"]);
-        assert!(due(&mut line, 598).is_empty());
-        assert_eq!(due(&mut line, 599), ["05 of n3"]);
+        line.hold(vec![log_line(1, "02"), log_line(1, "04")], at(0));
+        line.hold(vec![log_line(2, "01"), log_line(2, "03")], at(200));
+        assert!(ready_texts(&mut line, 299).is_empty());
+        line.hold(vec![log_line(3, "05")], at(299));
+        assert_eq!(ready_texts(&mut line, 300), ["01 of n2", "02 of n1", "03 of n2", "04 of n1"]);
+        assert!(ready_texts(&mut line, 598).is_empty());
+        assert_eq!(ready_texts(&mut line, 599), ["05 of n3"]);
     }
 
-    /// A line without its time, coloured or not; one without a time is all words.
     #[test]
-    fn words_of_a_line() {
-        let words = |text: &str| {
-            let line = Line { node: NodeId(1), time: String::new(), text: text.to_owned() };
-            line.words().to_owned()
+    fn message_strips_timestamp_if_present() {
+        let message = |text: &str| {
+            let line = LogLine { node: NodeId(1), time: String::new(), text: text.to_owned() };
+            line.message().to_owned()
         };
-        assert_eq!(words("2026-11-21T02:00:01.000000Z  INFO ready"), "INFO ready");
-        assert_eq!(words("thread panicked"), "thread panicked");
-        assert_eq!(words("  because"), "  because");
+        assert_eq!(message("2026-11-21T02:00:01.000000Z  INFO ready"), "INFO ready");
+        assert_eq!(message("thread panicked"), "thread panicked");
+        assert_eq!(message("  because"), "  because");
     }
 }

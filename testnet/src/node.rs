@@ -1,12 +1,12 @@
-//! One node of a testnet: its folder and its process.
+//! One node of a testnet: its directory and its process.
 //!
 //! ```text
 //! n1/
 //! ├── node.toml, node.pem, node.key   written at each `up`
-//! ├── data/                           the node's own
-//! ├── log                             what it says, appended
+//! ├── data/                           the node's data
+//! ├── log                             its log, appended
 //! ├── pid                             while it runs, and after it was killed
-//! └── was-ready                       from the first time it was ready: if its data is missing, it was lost
+//! └── was-ready                       created when first ready; after that, missing data means loss
 //! ```
 
 use std::{
@@ -20,62 +20,63 @@ use rustix::process::Signal;
 
 use crate::{
     files::{self, FileError},
-    pid_file::{Condition, PidFile},
+    pid_file::{PidFile, ProcessCondition},
 };
 
 /// One node of a testnet.
 #[derive(Clone, Debug)]
-pub struct Node {
-    /// Its name.
+pub struct TestnetNode {
+    /// The node ID.
     pub id: NodeId,
-    /// Where it listens.
+    /// Its listen address.
     pub address: SocketAddr,
     /// Its zone.
     pub zone: String,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
-impl Node {
-    /// The node of a testnet in this folder that this member stands for. It need not exist.
+impl TestnetNode {
+    /// Returns the node for `member` in the given testnet directory. Its files need not exist.
     #[must_use]
-    pub fn new(testnet: &Path, member: Member) -> Node {
-        let folder = testnet.join(member.id.to_string());
-        Node { id: member.id, address: member.address, zone: member.zone, folder }
+    pub fn new(testnet: &Path, member: Member) -> TestnetNode {
+        let dir = testnet.join(member.id.to_string());
+        TestnetNode { id: member.id, address: member.address, zone: member.zone, dir }
     }
 
-    /// Its folder.
+    /// Returns the node's directory.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
-    /// Where it writes what it has to say.
+    /// Returns the path of the log file.
     #[must_use]
     pub fn log(&self) -> PathBuf {
-        self.folder.join("log")
+        self.dir.join("log")
     }
 
-    /// Its data directory.
+    /// Returns the data directory.
     #[must_use]
     pub fn data(&self) -> PathBuf {
-        self.folder.join("data")
+        self.dir.join("data")
     }
 
-    /// Its configuration, which is also the mark of its process.
+    /// Returns the path of the configuration, which also identifies the process by its command
+    /// line.
     #[must_use]
     pub fn config(&self) -> PathBuf {
-        self.folder.join("node.toml")
+        self.dir.join("node.toml")
     }
 
-    /// What has become of it.
+    /// Returns the condition of the node's process.
     ///
     /// # Errors
     /// The pid file cannot be read.
-    pub fn condition(&self) -> Result<Condition, FileError> {
+    pub fn condition(&self) -> Result<ProcessCondition, FileError> {
         self.process().condition()
     }
 
-    /// Whether there is a process of it: it runs, or is paused.
+    /// Returns true if the node's process is running or paused.
     ///
     /// # Errors
     /// The pid file cannot be read.
@@ -83,51 +84,53 @@ impl Node {
         self.process().exists()
     }
 
-    /// Sends a signal. `false`: there is no process of ours.
+    /// Sends a signal. Returns false if the node has no process.
     pub(crate) fn signal(&self, signal: Signal) -> Result<bool, FileError> {
         self.process().signal(signal)
     }
 
-    /// Its process, as it was written down.
+    /// Returns the node's PID file.
     pub(crate) fn process(&self) -> PidFile {
-        PidFile::new(self.folder.join("pid"), self.config())
+        PidFile::new(self.dir.join("pid"), self.config())
     }
 
-    /// Whether it may find its data directory empty: only until it was ready once. Later that means that data was lost,
-    /// and the node must take a new incarnation.
+    /// Returns true if the node has never been ready, so an empty data directory is expected.
+    /// Afterwards an empty directory means data loss, and the node must start a new incarnation.
     pub(crate) fn is_first_start(&self) -> bool {
-        // in doubt no: a new incarnation too many loses nothing
+        // On error, assume it is not the first start: an extra incarnation is harmless.
         !fs::exists(self.was_ready()).unwrap_or(true)
     }
 
-    /// From now on its data must be there.
-    pub(crate) fn note_was_ready(&self) -> Result<(), FileError> {
+    /// Records that the node has been ready, so its data must exist from now on.
+    pub(crate) fn mark_was_ready(&self) -> Result<(), FileError> {
         if self.is_first_start() {
             files::write(&self.was_ready(), "", files::PUBLIC)?;
         }
         Ok(())
     }
 
-    /// Removes the data of a node that nobody has used yet: a first start that was cut short can leave half a store.
-    pub(crate) fn begin_anew(&self) -> Result<(), FileError> {
+    /// Deletes the data of a node that was never used. An interrupted first start can leave a
+    /// partial store.
+    pub(crate) fn reset_data(&self) -> Result<(), FileError> {
         files::remove(&self.data())?;
         files::remove(&self.was_ready())
     }
 
-    /// What shall go wrong on it, if it allows faults.
+    /// Returns the path of the node's fault file.
     pub(crate) fn faults(&self) -> PathBuf {
-        self.folder.join("data").join(FAULTS)
+        self.dir.join("data").join(FAULTS)
     }
 
-    /// Removes all that the node has stored, as if its disk had been exchanged. Its credentials stay, and what it shall bear.
+    /// Deletes the node's data, as if its disk had been replaced. Keeps its credentials and fault
+    /// file.
     pub(crate) fn wipe(&self) -> Result<(), FileError> {
         let data = self.data();
         let entries = match fs::read_dir(&data) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            entries => entries.map_err(FileError::of("read", &data))?,
+            entries => entries.map_err(FileError::context("read", &data))?,
         };
         for entry in entries {
-            let path = entry.map_err(FileError::of("read", &data))?.path();
+            let path = entry.map_err(FileError::context("read", &data))?.path();
             if path != self.faults() {
                 files::remove(&path)?;
             }
@@ -136,9 +139,9 @@ impl Node {
     }
 
     fn was_ready(&self) -> PathBuf {
-        self.folder.join("was-ready")
+        self.dir.join("was-ready")
     }
 }
 
-/// In the data directory, and no data.
+/// The name of the fault file in the data directory.
 const FAULTS: &str = "faults.toml";

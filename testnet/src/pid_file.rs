@@ -1,4 +1,4 @@
-//! A pid file: which process was started, and what has become of it.
+//! PID files: record a started process and report its condition.
 
 use std::{
     path::PathBuf,
@@ -11,117 +11,118 @@ use tokio::process::Child;
 use crate::{
     files::{self, FileError},
     poll,
-    process::{Life, Process},
+    process::{ProcessState, TrackedProcess},
 };
 
-/// Where a process is written down, and the path in its command line that makes it ours.
+/// The path of a PID file, and the path that must appear in the process's command line.
 #[derive(Clone, Debug)]
 pub(crate) struct PidFile {
     path: PathBuf,
-    mark: PathBuf,
+    marker: PathBuf,
 }
 
-/// What the system says of a process, without asking it.
+/// The condition of a process according to the operating system and the PID file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Condition {
-    /// It was never started, or ended as it was told to.
+pub enum ProcessCondition {
+    /// It was never started, or was stopped cleanly.
     Stopped,
-    /// It was started and is gone: killed, or ended by itself.
+    /// It was killed or exited on its own.
     Dead,
-    /// It runs.
-    Running(Process),
-    /// It was paused and can go on.
-    Paused(Process),
+    /// It is running.
+    Running(TrackedProcess),
+    /// It is paused and can be resumed.
+    Paused(TrackedProcess),
 }
 
-/// How a process has ended that was asked to.
+/// The result of stopping a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
-    /// There was none.
+pub(crate) enum StopOutcome {
+    /// No process was running.
     NotRunning,
-    /// By itself, after so long.
+    /// It exited after this time.
     Ended(Duration),
     /// It took too long and was killed.
     Killed,
 }
 
 impl PidFile {
-    pub(crate) fn new(path: PathBuf, mark: PathBuf) -> PidFile {
-        PidFile { path, mark }
+    pub(crate) fn new(path: PathBuf, marker: PathBuf) -> PidFile {
+        PidFile { path, marker }
     }
 
-    /// What has become of the process.
-    pub(crate) fn condition(&self) -> Result<Condition, FileError> {
-        let Some(text) = files::read(&self.path)? else { return Ok(Condition::Stopped) };
-        // an unreadable record is of nobody we could signal
-        let Some(process) = Process::parse(&text, self.mark.clone()) else {
-            return Ok(Condition::Dead);
+    /// Returns the condition of the process.
+    pub(crate) fn condition(&self) -> Result<ProcessCondition, FileError> {
+        let Some(text) = files::read(&self.path)? else { return Ok(ProcessCondition::Stopped) };
+        // A malformed record does not identify a process that could be signaled.
+        let Some(process) = TrackedProcess::parse(&text, self.marker.clone()) else {
+            return Ok(ProcessCondition::Dead);
         };
-        Ok(match process.life() {
-            Life::Running => Condition::Running(process),
-            Life::Paused => Condition::Paused(process),
-            Life::Gone => Condition::Dead,
+        Ok(match process.state() {
+            ProcessState::Running => ProcessCondition::Running(process),
+            ProcessState::Paused => ProcessCondition::Paused(process),
+            ProcessState::Gone => ProcessCondition::Dead,
         })
     }
 
-    /// Whether there is one: it runs, or is paused.
+    /// Returns true if the process is running or paused.
     pub(crate) fn exists(&self) -> Result<bool, FileError> {
-        Ok(matches!(self.condition()?, Condition::Running(_) | Condition::Paused(_)))
+        Ok(matches!(self.condition()?, ProcessCondition::Running(_) | ProcessCondition::Paused(_)))
     }
 
-    /// Sends a signal. `false`: there is no process of ours.
+    /// Sends a signal. Returns false if the process no longer exists.
     pub(crate) fn signal(&self, signal: Signal) -> Result<bool, FileError> {
         match self.condition()? {
-            Condition::Running(process) | Condition::Paused(process) => {
-                process.signal(signal).map_err(FileError::of("signal the process of", &self.path))
-            }
-            Condition::Stopped | Condition::Dead => Ok(false),
+            ProcessCondition::Running(process) | ProcessCondition::Paused(process) => process
+                .signal(signal)
+                .map_err(FileError::context("signal the process of", &self.path)),
+            ProcessCondition::Stopped | ProcessCondition::Dead => Ok(false),
         }
     }
 
-    /// Writes down a child that was just started. It may have ended already: its id is not free as long as nobody has waited for it.
-    pub(crate) fn note(&self, child: &Child) -> Result<(), FileError> {
-        match child.id().and_then(|pid| Process::note(pid, self.mark.clone())) {
+    /// Records a newly started child. It may have exited already, but its PID cannot be reused
+    /// until it is reaped.
+    pub(crate) fn record_child(&self, child: &Child) -> Result<(), FileError> {
+        match child.id().and_then(|pid| TrackedProcess::capture(pid, self.marker.clone())) {
             Some(process) => files::write(&self.path, &process.record(), files::PUBLIC),
             None => self.forget(),
         }
     }
 
-    /// It has ended as it was told to.
+    /// Removes the PID file, which marks the process as stopped cleanly.
     pub(crate) fn forget(&self) -> Result<(), FileError> {
         files::remove(&self.path)
     }
 
-    /// Asks it to end, and kills it if it takes longer than `limit`.
-    pub(crate) async fn end(&self, limit: Duration) -> Result<Ending, FileError> {
+    /// Sends SIGTERM, and SIGKILL if the process has not exited within `limit`.
+    pub(crate) async fn terminate(&self, limit: Duration) -> Result<StopOutcome, FileError> {
         let since = Instant::now();
         if !self.signal(Signal::TERM)? {
             self.forget()?;
-            return Ok(Ending::NotRunning);
+            return Ok(StopOutcome::NotRunning);
         }
-        // a paused process would hear of it only when it goes on
+        // A paused process handles the signal only after it is resumed.
         self.signal(Signal::CONT)?;
-        let ending = if self.ended(limit).await? {
-            Ending::Ended(since.elapsed())
+        let outcome = if self.wait_for_exit(limit).await? {
+            StopOutcome::Ended(since.elapsed())
         } else {
             self.signal(Signal::KILL)?;
-            self.ended(KILL_LIMIT).await?;
-            Ending::Killed
+            self.wait_for_exit(KILL_TIMEOUT).await?;
+            StopOutcome::Killed
         };
         self.forget()?;
-        Ok(ending)
+        Ok(outcome)
     }
 
-    /// Waits until it is gone; `false` if it still is there after `limit`.
-    pub(crate) async fn ended(&self, limit: Duration) -> Result<bool, FileError> {
-        let look = || match self.exists() {
+    /// Waits for the process to exit. Returns false if it still exists after `limit`.
+    pub(crate) async fn wait_for_exit(&self, limit: Duration) -> Result<bool, FileError> {
+        let check = || match self.exists() {
             Ok(true) => None,
             Ok(false) => Some(Ok(true)),
             Err(error) => Some(Err(error)),
         };
-        poll::until(limit, look).await.unwrap_or(Ok(false))
+        poll::until(limit, check).await.unwrap_or(Ok(false))
     }
 }
 
-/// A killed process is gone as soon as the system has cleaned up after it.
-pub(crate) const KILL_LIMIT: Duration = Duration::from_secs(5);
+/// Time allowed for the kernel to clean up a killed process.
+pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,18 +1,18 @@
-//! Waiting for what nobody tells us: the end of a process that is not our child, a lock in another hand, the first
-//! answer of a node that is still starting, another line in a log.
+//! Polling helpers for conditions that have no notification: the exit of a process that is not a
+//! child, the release of a lock, the first response of a starting node, and new log lines.
 //!
-//! The only place here that looks again and again. Everything else waits for an event.
+//! All other waits in this crate are event-driven.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-/// Looks until there is something to see or the time is over.
-pub(crate) async fn until<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+/// Calls `check` until it returns a value or `limit` expires.
+pub(crate) async fn until<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + limit;
     loop {
-        if let Some(seen) = look() {
-            return Some(seen);
+        if let Some(value) = check() {
+            return Some(value);
         }
         if Instant::now() >= deadline {
             return None;
@@ -21,7 +21,8 @@ pub(crate) async fn until<T>(limit: Duration, mut look: impl FnMut() -> Option<T
     }
 }
 
-/// Between one look and the next: short beside the time a node takes to stop, long beside the time a look takes.
+/// Sleeps for one polling interval, which is short relative to a node's shutdown and long relative
+/// to one check.
 pub(crate) async fn pause() {
     sleep(Duration::from_millis(20)).await;
 }

@@ -1,30 +1,31 @@
-//! Which ports a testnet gets: one UDP port per node, one behind the other, and the first one for TCP, too.
+//! Allocates ports for a testnet: consecutive UDP ports, one per node. The first is also used for
+//! TCP.
 //!
-//! Blocks begin at the base port and then every ten ports (every hundred for more than ten nodes), so that with the
-//! default base 7401 node n3 is found at 7403, in the second testnet at 7413, and so on. A block is good if all its
-//! ports can be bound now and no other testnet has written one of them down, be it running or not.
+//! Blocks start at the base port and then every 10 ports, or every 100 for more than ten nodes.
+//! With the default base of 7401, n3 listens on 7403, or on 7413 in a second testnet. A block is
+//! available if all its ports can be bound and none is recorded by another testnet, running or not.
 
 use std::{
     net::{Ipv4Addr, TcpListener, UdpSocket},
     ops::Range,
 };
 
-/// The base port of a testnet that does not ask.
+/// The default base port.
 pub const BASE_PORT: u16 = 7401;
 
 /// No block of ports is free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no {nodes} free UDP ports in a row at or above {base_port}")]
+#[error("cannot find {nodes} consecutive free UDP ports at or above {base_port}")]
 pub struct NoPorts {
-    /// Where the search began.
+    /// The port at which the search began.
     pub base_port: u16,
-    /// How many are needed.
+    /// The number of ports needed.
     pub nodes: u32,
 }
 
-/// The first port of the first good block at or above `base_port`.
+/// Returns the first port of the first available block at or above `base_port`.
 ///
-/// `taken` are the ports that others have written down; `is_free` says whether a port can be bound.
+/// `taken` are the ports of other testnets, and `is_free` tests whether a port can be bound.
 pub(crate) fn first_free(
     base_port: u16,
     nodes: u32,
@@ -42,27 +43,28 @@ pub(crate) fn first_free(
         .ok_or(NoPorts { base_port, nodes })
 }
 
-/// The ports of a testnet whose first node has this port.
+/// Returns the ports of a testnet that starts at port `first`.
 pub(crate) fn block(first: u16, nodes: u32) -> Range<u32> {
     u32::from(first)..u32::from(first) + nodes
 }
 
-/// How far the blocks are apart.
+/// Returns the distance between blocks.
 pub(crate) fn stride(nodes: u32) -> usize {
     if nodes <= 10 { 10 } else { 100 }
 }
 
-/// Whether a node could take this port now.
+/// Returns true if the UDP port can be bound.
 pub(crate) fn is_free(port: u16) -> bool {
     UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
 }
 
-/// Whether the HTTP door could.
+/// Returns true if the TCP port can be bound.
 pub(crate) fn is_free_for_tcp(port: u16) -> bool {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
 }
 
-/// Whether nobody has it: a new testnet takes such ports only, because its door listens where n1 does.
+/// Returns true if the port is free for UDP and TCP. A new testnet needs both, because its gateway
+/// uses n1's port number.
 pub(crate) fn is_unused(port: u16) -> bool {
     is_free(port) && is_free_for_tcp(port)
 }
@@ -71,9 +73,8 @@ pub(crate) fn is_unused(port: u16) -> bool {
 mod tests {
     use super::*;
 
-    /// Base port, nodes, ports in use, blocks written down → the first port of the block.
     #[test]
-    fn the_first_block_that_nobody_uses() {
+    fn first_free_skips_bound_and_reserved_blocks() {
         let check = |nodes: u32, used: &[u16], taken: &[Range<u32>], expected| {
             let first = first_free(7401, nodes, taken, |port| !used.contains(&port));
             assert_eq!(first.ok(), expected, "{nodes} {used:?} {taken:?}");
@@ -85,7 +86,7 @@ mod tests {
         // a stopped testnet keeps its ports
         check(5, &[], &[block(7401, 5)], Some(7411));
         check(5, &[7411], &[block(7401, 5)], Some(7421));
-        // a big one in the way
+        // a large testnet spans several blocks
         check(3, &[], &[block(7401, 25)], Some(7431));
         check(11, &[], &[block(7411, 3)], Some(7501));
         // nothing left
@@ -93,7 +94,6 @@ mod tests {
         assert_eq!(first_free(65_531, 5, &[], |_| true), Ok(65_531));
     }
 
-    /// The real check sees a real socket.
     #[test]
     fn a_bound_port_is_not_free() {
         let held = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();

@@ -1,166 +1,179 @@
-//! Asks nodes how they are, over QUIC as any operator would. A node that answers and serves is ready.
+//! Queries the status of nodes over QUIC with an operator certificate. A node is ready when it
+//! responds and serves requests.
 
 use std::time::Duration;
 
 use atoll_client::Profile;
-use atoll_ring::{ClusterId, Epoch, Update, View};
-use atoll_transport::{Expect, Identity, IdentityError, Link, Quic};
+use atoll_ring::{ClusterId, Epoch, View, ViewUpdate};
+use atoll_transport::{ExpectedPeer, Identity, IdentityError, Link, Quic};
 use atoll_wire::{
-    BucketId, Envelope, Lane, NodeStatus, Reply, Request, Role, StatusQuery, ViewQuery,
+    BucketId, Channel, Envelope, NodeStatus, Reply, Request, Role, StatusQuery, ViewQuery,
 };
 use tokio::time::timeout;
 
-use crate::{node::Node, poll, testnet::Testnet};
+use crate::{node::TestnetNode, poll, testnet::Testnet};
 
-/// A socket to ask from.
+/// A QUIC endpoint for querying the nodes of a testnet.
 #[derive(Clone)]
-pub struct Probe {
+pub struct NodeProbe {
     quic: Quic,
     cluster: ClusterId,
 }
 
-/// Why nobody can be asked.
+/// An error from opening a probe.
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
-    /// The testnet's profile.
+    /// The testnet's profile cannot be loaded.
     #[error(transparent)]
     Profile(#[from] atoll_client::ProfileError),
-    /// The user's certificate.
+    /// The user's certificate cannot be loaded.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The socket.
+    /// The socket cannot be opened.
     #[error("cannot open a socket: {0}")]
     Socket(#[from] std::io::Error),
-    /// It was damaged by hand: a testnet has nodes.
+    /// The profile has no seeds, which happens only if it was edited manually.
     #[error("the testnet has no nodes")]
     NoNodes,
 }
 
-impl Probe {
+impl NodeProbe {
     /// Opens a socket with the user's certificate. Must be called inside a runtime.
     ///
     /// # Errors
     /// See [`ProbeError`].
-    pub fn open(testnet: &Testnet) -> Result<Probe, ProbeError> {
+    pub fn open(testnet: &Testnet) -> Result<NodeProbe, ProbeError> {
         let profile = Profile::load(&testnet.profile())?;
         let identity = Identity::load(&profile.ca, &profile.certificate, &profile.key)?;
         let target = *profile.seeds.first().ok_or(ProbeError::NoNodes)?;
-        let quic = Quic::for_dialling(target, &identity)?;
-        Ok(Probe { quic, cluster: profile.cluster })
+        let quic = Quic::bind_outbound(target, &identity)?;
+        Ok(NodeProbe { quic, cluster: profile.cluster })
     }
 
-    /// How a node is, or why it does not say so within `limit`.
-    pub async fn ask(&self, node: &Node, limit: Duration) -> Result<NodeStatus, String> {
-        timeout(limit, self.ask_patiently(node)).await.unwrap_or_else(|_| Err("no answer".into()))
+    /// Returns a node's status, or an error message if it is not received within `limit`.
+    pub async fn query_status(
+        &self,
+        node: &TestnetNode,
+        limit: Duration,
+    ) -> Result<NodeStatus, String> {
+        timeout(limit, self.query_status_without_timeout(node))
+            .await
+            .unwrap_or_else(|_| Err("no response".into()))
     }
 
-    async fn ask_patiently(&self, node: &Node) -> Result<NodeStatus, String> {
+    async fn query_status_without_timeout(&self, node: &TestnetNode) -> Result<NodeStatus, String> {
         status(&self.dial(node).await?).await
     }
 
-    /// What a node answers to an operator, or why it does not within `limit`.
+    /// Sends a request as an operator. Returns the reply, or an error message if it is not received
+    /// within `limit`.
     pub(crate) async fn request(
         &self,
-        node: &Node,
+        node: &TestnetNode,
         request: Request,
         limit: Duration,
     ) -> Result<Reply, String> {
-        let asked = async { call(&self.dial(node).await?, &request).await };
-        timeout(limit, asked).await.unwrap_or_else(|_| Err("no answer".into()))
+        let exchange = async { call(&self.dial(node).await?, &request).await };
+        timeout(limit, exchange).await.unwrap_or_else(|_| Err("no response".into()))
     }
 
-    /// A connection to ask more than once. It takes as long as it takes.
-    pub(crate) async fn dial(&self, node: &Node) -> Result<Link, String> {
+    /// Opens a reusable connection to a node, without a timeout.
+    pub(crate) async fn dial(&self, node: &TestnetNode) -> Result<Link, String> {
         let link = self
             .quic
-            .dial(node.address, Expect::Node(node.id), Role::Operator, None)
+            .dial(node.address, ExpectedPeer::Node(node.id), Role::Operator, None)
             .await
             .map_err(|error| error.to_string())?;
         if link.cluster() != self.cluster {
-            return Err(format!("is of cluster {}, not {}", link.cluster(), self.cluster));
+            return Err(format!(
+                "the node belongs to cluster {}, expected {}",
+                link.cluster(),
+                self.cluster
+            ));
         }
         Ok(link)
     }
 
-    /// Asks until the node serves, or for `limit`; then with its last excuse.
+    /// Polls until the node is ready. Returns the last error if `limit` expires.
     pub(crate) async fn until_ready(
         &self,
-        node: &Node,
+        node: &TestnetNode,
         limit: Duration,
     ) -> Result<NodeStatus, String> {
-        let mut excuse = "no answer".to_owned();
-        // what is sent before the node listens is lost, and QUIC repeats it ever more slowly: begin anew instead, and
-        // grant more from time to time, because a busy machine needs longer for the handshake itself
-        let mut patience = FIRST_PATIENCE;
+        let mut last_error = "no response".to_owned();
+        // Packets sent before the node listens are lost and QUIC backs off, so use short attempts.
+        // Increase their timeout gradually, because the handshake is slow on a busy machine.
+        let mut attempt_timeout = INITIAL_ATTEMPT_TIMEOUT;
         let attempts = async {
             loop {
-                match self.ask(node, patience).await {
-                    Ok(status) if status.rising.is_empty() => return status,
-                    Ok(status) => excuse = format!("it does not serve yet: {}", status.rising),
-                    Err(reason) => excuse = reason,
+                match self.query_status(node, attempt_timeout).await {
+                    Ok(status) if status.starting_reason.is_empty() => return status,
+                    Ok(status) => last_error = format!("not ready yet: {}", status.starting_reason),
+                    Err(reason) => last_error = reason,
                 }
-                patience = (patience * 5 / 4).min(LAST_PATIENCE);
+                attempt_timeout = (attempt_timeout * 5 / 4).min(MAX_ATTEMPT_TIMEOUT);
                 poll::pause().await;
             }
         };
-        timeout(limit, attempts).await.map_err(|_| excuse)
+        timeout(limit, attempts).await.map_err(|_| last_error)
     }
 
-    /// Waits until each of these nodes counts all others of them as up and its answers count with them, or for `limit`.
-    pub(crate) async fn until_they_hear_each_other(&self, nodes: &[Node], limit: Duration) {
-        let all_hear = async {
+    /// Waits until each node sees all the others as up and has been confirmed by them, or until
+    /// `limit` expires.
+    pub(crate) async fn until_connected(&self, nodes: &[TestnetNode], limit: Duration) {
+        let all_connected = async {
             for node in nodes {
-                while !self.hears(node, nodes).await {
+                while !self.is_connected_to(node, nodes).await {
                     poll::pause().await;
                 }
             }
         };
-        let _ = timeout(limit, all_hear).await;
+        let _ = timeout(limit, all_connected).await;
     }
 
-    async fn hears(&self, node: &Node, others: &[Node]) -> bool {
-        let Ok(status) = self.ask(node, LAST_PATIENCE).await else { return false };
+    async fn is_connected_to(&self, node: &TestnetNode, others: &[TestnetNode]) -> bool {
+        let Ok(status) = self.query_status(node, MAX_ATTEMPT_TIMEOUT).await else { return false };
         let up = |id: u32| status.peers.iter().any(|peer| peer.node == id && peer.up);
-        let heard = |id: u32| up(id) && !status.unheard.contains(&id);
-        others.iter().all(|other| other.id == node.id || heard(other.id.0))
+        let is_confirmed = |id: u32| up(id) && !status.unconfirmed.contains(&id);
+        others.iter().all(|other| other.id == node.id || is_confirmed(other.id.0))
     }
 }
 
-/// How the node at the other end is.
+/// Requests the status of the connected node.
 pub(crate) async fn status(link: &Link) -> Result<NodeStatus, String> {
     match call(link, &Request::Status(StatusQuery {})).await? {
         Reply::Status(status) => Ok(*status),
         Reply::Failed(failure) => Err(failure.to_string()),
-        _ => Err("answered nonsense".into()),
+        _ => Err("unexpected response".into()),
     }
 }
 
-/// The ring as the node at the other end sees it.
+/// Requests the ring view of the connected node.
 pub(crate) async fn view(link: &Link) -> Result<View, String> {
-    match call(link, &Request::View(ViewQuery { have: 0 })).await? {
+    match call(link, &Request::View(ViewQuery { known_epoch: 0 })).await? {
         Reply::View(reply) => match postcard::from_bytes(&reply.view) {
-            Ok(Update::View(view)) => Ok(*view),
-            Ok(Update::Entries(_)) | Err(_) => Err("answered nonsense".into()),
+            Ok(ViewUpdate::View(view)) => Ok(*view),
+            Ok(ViewUpdate::Entries(_)) | Err(_) => Err("unexpected response".into()),
         },
         Reply::Failed(failure) => Err(failure.to_string()),
-        _ => Err("answered nonsense".into()),
+        _ => Err("unexpected response".into()),
     }
 }
 
 async fn call(link: &Link, request: &Request) -> Result<Reply, String> {
     let envelope = Envelope {
         epoch: Epoch(0),
-        left_ms: 1000,
-        operation: 0, // no number: whoever only looks is no load that repair would make room for
+        remaining_ms: 1000,
+        operation: 0, // 0: probes do not count as load that throttles repair
         bucket: BucketId([0; 16]),
         trace: false,
         role: Role::Operator,
     };
-    match link.call(Lane::Control, &envelope, request).await {
+    match link.call(Channel::Control, &envelope, request).await {
         Ok((_, reply)) => Ok(reply),
         Err(error) => Err(error.to_string()),
     }
 }
 
-const FIRST_PATIENCE: Duration = Duration::from_millis(150);
-const LAST_PATIENCE: Duration = Duration::from_secs(2);
+const INITIAL_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(150);
+const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);

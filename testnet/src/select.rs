@@ -1,88 +1,88 @@
-//! Which nodes of a testnet a command means.
+//! Node selectors for testnet commands.
 //!
-//! A command takes words, each of which is a [`Selector`]; together they select every node that one of them means, in the
-//! order of the testnet, each once. Chance may then leave some of those. What a word means is decided here and nowhere
-//! else, from facts that the caller has gathered: the owners of keys are the ring's to tell, see [`Selection::keys`].
+//! A list of [`Selector`]s selects the union of their nodes, in testnet order. A random sample may
+//! then be taken. The caller must look up the owners of keys first; see [`NodeSelection::keys`].
 //!
-//! `minority` and `majority` are always the same nodes, and together all: `pause minority` and then `resume minority` must
-//! not speak of different ones.
+//! `minority` and `majority` are deterministic and complementary, so `pause minority` and
+//! `resume minority` affect the same nodes.
 
 use std::{collections::BTreeMap, str::FromStr};
 
 use atoll_ring::NodeId;
 use rand::{SeedableRng as _, rngs::SmallRng, seq::SliceRandom as _};
 
-use crate::{node::Node, testnet::OpenError, testnet::Testnet};
+use crate::{node::TestnetNode, testnet::Testnet, testnet::TestnetOpenError};
 
-/// A word that stands for nodes.
+/// An expression that selects nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selector {
-    /// `n3` or `3`: this one.
+    /// `n3` or `3`: one node.
     Node(NodeId),
-    /// `zone:z1`: all that stand there.
+    /// `zone:z1`: all nodes in the zone.
     Zone(String),
-    /// `owners-of:KEY`: those that hold it.
+    /// `owners-of:KEY`: the owners of the key.
     OwnersOf(String),
-    /// `minority`: the last nodes, as many as can be missing while the rest is more than half.
+    /// `minority`: the last nodes, as many as can fail while a majority remains.
     Minority,
-    /// `majority`: the first nodes, just more than half.
+    /// `majority`: the smallest majority, counted from the first node.
     Majority,
     /// `all`: every node.
     All,
 }
 
-/// Words with commas between them, such as `n1,n2` or `minority`.
+/// A comma-separated list of selectors, such as `n1,n2` or `minority`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selectors(pub Vec<Selector>);
 
-/// What a command says of its nodes.
+/// The node selection of a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Selection {
-    /// Any of these; none: every node.
-    pub words: Vec<Selector>,
-    /// Of those, only so many, by chance.
-    pub random: Option<SeededRng>,
+pub struct NodeSelection {
+    /// The selectors. An empty list selects every node.
+    pub selectors: Vec<Selector>,
+    /// Restricts the result to a random sample.
+    pub random: Option<RandomSample>,
 }
 
-/// How many, and what decides which.
+/// The size and seed of a random sample of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SeededRng {
-    /// How many.
+pub struct RandomSample {
+    /// The number of nodes.
     pub count: usize,
-    /// The same seed chooses the same of the same nodes.
+    /// The same seed selects the same sample from the same nodes.
     pub seed: u64,
 }
 
-/// A word that stands for no nodes.
+/// An error from parsing a selector.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{word:?} is no node: n3 or 3, all, minority, majority, zone:ZONE or owners-of:KEY; several stand side by side"
+    "invalid node selector {text:?}: expected n3 or 3, all, minority, majority, zone:ZONE \
+         or owners-of:KEY"
 )]
-pub struct NoSelector {
-    /// The word.
-    pub word: String,
+pub struct InvalidSelector {
+    /// The invalid text.
+    pub text: String,
 }
 
-/// Why a selection means nobody. Nothing was done.
+/// An error from resolving a selection.
 #[derive(Debug, thiserror::Error)]
 pub enum SelectError {
     /// No such node.
     #[error(transparent)]
-    Node(#[from] OpenError),
+    Node(#[from] TestnetOpenError),
     /// No such zone.
     #[error("testnet {testnet} has no zone {zone}: it has {zones}")]
     NoZone {
         /// The testnet.
         testnet: String,
-        /// What was asked for.
+        /// The requested zone.
         zone: String,
-        /// Those it has.
+        /// The existing zones.
         zones: String,
     },
     /// There are too few nodes for a minority.
-    #[error("of {nodes} nodes none can be missing while the rest is more than half")]
+    #[error("a testnet of {nodes} nodes has no minority: more than half must remain")]
     NoMinority {
-        /// How many there are.
+        /// The number of nodes.
         nodes: usize,
     },
     /// No owner of the key is a node of the testnet.
@@ -93,59 +93,59 @@ pub enum SelectError {
         /// The key.
         key: String,
     },
-    /// Chance has too few to choose from.
-    #[error("{wanted} nodes by chance, and there are {nodes} to choose from")]
+    /// The random sample is larger than the selection.
+    #[error("cannot choose {wanted} random nodes out of {nodes}")]
     TooFew {
-        /// How many were asked for.
+        /// The sample size.
         wanted: usize,
-        /// How many there are.
+        /// The number of selected nodes.
         nodes: usize,
     },
 }
 
 impl FromStr for Selector {
-    type Err = NoSelector;
+    type Err = InvalidSelector;
 
-    fn from_str(word: &str) -> Result<Self, NoSelector> {
-        let no_selector = || NoSelector { word: word.to_owned() };
-        match word.split_once(':') {
+    fn from_str(text: &str) -> Result<Self, InvalidSelector> {
+        let invalid = || InvalidSelector { text: text.to_owned() };
+        match text.split_once(':') {
             Some(("zone", zone)) if !zone.is_empty() => Ok(Selector::Zone(zone.to_owned())),
             Some(("owners-of", key)) if !key.is_empty() => Ok(Selector::OwnersOf(key.to_owned())),
-            Some(_) => Err(no_selector()),
-            None if word == "minority" => Ok(Selector::Minority),
-            None if word == "majority" => Ok(Selector::Majority),
-            None if word == "all" => Ok(Selector::All),
-            None => word.parse().map(Selector::Node).map_err(|_| no_selector()),
+            Some(_) => Err(invalid()),
+            None if text == "minority" => Ok(Selector::Minority),
+            None if text == "majority" => Ok(Selector::Majority),
+            None if text == "all" => Ok(Selector::All),
+            None => text.parse().map(Selector::Node).map_err(|_| invalid()),
         }
     }
 }
 
 impl FromStr for Selectors {
-    type Err = NoSelector;
+    type Err = InvalidSelector;
 
-    /// A key may hold commas: `owners-of:` stands alone or last.
-    fn from_str(text: &str) -> Result<Self, NoSelector> {
-        let mut words = Vec::new();
+    /// A key may contain commas, so `owners-of:` must be the last selector.
+    fn from_str(text: &str) -> Result<Self, InvalidSelector> {
+        let mut selectors = Vec::new();
         let mut rest = text;
         loop {
-            let (word, after) = match rest.split_once(',') {
+            let (selector, after) = match rest.split_once(',') {
                 Some(_) if rest.starts_with("owners-of:") => (rest, None),
-                Some((word, after)) => (word, Some(after)),
+                Some((selector, after)) => (selector, Some(after)),
                 None => (rest, None),
             };
-            words.push(word.parse()?);
+            selectors.push(selector.parse()?);
             match after {
                 Some(after) => rest = after,
-                None => return Ok(Selectors(words)),
+                None => return Ok(Selectors(selectors)),
             }
         }
     }
 }
 
-impl Selection {
-    /// The keys whose owners must be known before anybody can be chosen.
+impl NodeSelection {
+    /// Returns the keys whose owners must be looked up before calling [`Self::choose`].
     pub fn keys(&self) -> impl Iterator<Item = &str> {
-        self.words.iter().filter_map(|word| match word {
+        self.selectors.iter().filter_map(|selector| match selector {
             Selector::OwnersOf(key) => Some(key.as_str()),
             Selector::Node(_)
             | Selector::Zone(_)
@@ -155,7 +155,7 @@ impl Selection {
         })
     }
 
-    /// The nodes that are meant, in the order of the testnet.
+    /// Returns the selected nodes, in testnet order.
     ///
     /// # Errors
     /// See [`SelectError`]; a selection is never empty.
@@ -163,17 +163,17 @@ impl Selection {
         &self,
         testnet: &Testnet,
         owners: &BTreeMap<String, Vec<NodeId>>,
-    ) -> Result<Vec<Node>, SelectError> {
+    ) -> Result<Vec<TestnetNode>, SelectError> {
         let all = testnet.nodes();
-        let mut meant = Vec::new();
-        for word in &self.words {
-            meant.extend(word.nodes(testnet, &all, owners)?);
+        let mut matched = Vec::new();
+        for selector in &self.selectors {
+            matched.extend(selector.nodes(testnet, &all, owners)?);
         }
         let mut nodes = all;
-        nodes.retain(|node| self.words.is_empty() || meant.contains(&node.id));
+        nodes.retain(|node| self.selectors.is_empty() || matched.contains(&node.id));
         match self.random {
             None => Ok(nodes),
-            Some(chance) => chance.leave(nodes),
+            Some(sample) => sample.pick(nodes),
         }
     }
 }
@@ -182,29 +182,29 @@ impl Selector {
     fn nodes(
         &self,
         testnet: &Testnet,
-        all: &[Node],
+        all: &[TestnetNode],
         owners: &BTreeMap<String, Vec<NodeId>>,
     ) -> Result<Vec<NodeId>, SelectError> {
-        let ids = |nodes: &[Node]| nodes.iter().map(|node| node.id).collect::<Vec<_>>();
+        let ids = |nodes: &[TestnetNode]| nodes.iter().map(|node| node.id).collect::<Vec<_>>();
         let testnet_name = || testnet.name().to_owned();
         match self {
             Selector::Node(id) => Ok(ids(&testnet.select(&[*id])?)),
             Selector::Zone(zone) => {
-                let mut there = all.to_vec();
-                there.retain(|node| node.zone == *zone);
-                if there.is_empty() {
+                let mut in_zone = all.to_vec();
+                in_zone.retain(|node| node.zone == *zone);
+                if in_zone.is_empty() {
                     let (testnet, zone) = (testnet_name(), zone.clone());
                     return Err(SelectError::NoZone { testnet, zone, zones: zones(all) });
                 }
-                Ok(ids(&there))
+                Ok(ids(&in_zone))
             }
             Selector::OwnersOf(key) => {
-                let mut theirs = owners.get(key).cloned().unwrap_or_default();
-                theirs.retain(|owner| all.iter().any(|node| node.id == *owner));
-                if theirs.is_empty() {
+                let mut key_owners = owners.get(key).cloned().unwrap_or_default();
+                key_owners.retain(|owner| all.iter().any(|node| node.id == *owner));
+                if key_owners.is_empty() {
                     return Err(SelectError::NoOwner { testnet: testnet_name(), key: key.clone() });
                 }
-                Ok(theirs)
+                Ok(key_owners)
             }
             Selector::Minority => match all.get(majority(all.len())..) {
                 Some([]) | None => Err(SelectError::NoMinority { nodes: all.len() }),
@@ -216,9 +216,9 @@ impl Selector {
     }
 }
 
-impl SeededRng {
-    fn leave(self, mut nodes: Vec<Node>) -> Result<Vec<Node>, SelectError> {
-        let SeededRng { count, seed } = self;
+impl RandomSample {
+    fn pick(self, mut nodes: Vec<TestnetNode>) -> Result<Vec<TestnetNode>, SelectError> {
+        let RandomSample { count, seed } = self;
         if count > nodes.len() {
             return Err(SelectError::TooFew { wanted: count, nodes: nodes.len() });
         }
@@ -229,12 +229,12 @@ impl SeededRng {
     }
 }
 
-/// The least number that is more than half of these.
+/// Returns the size of the smallest majority.
 fn majority(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-fn zones(nodes: &[Node]) -> String {
+fn zones(nodes: &[TestnetNode]) -> String {
     let mut zones: Vec<&str> = nodes.iter().map(|node| node.zone.as_str()).collect();
     zones.sort_unstable();
     zones.dedup();
@@ -246,23 +246,28 @@ mod tests {
     use atoll_ring::ClusterId;
 
     use super::*;
-    use crate::spec::Wish;
+    use crate::spec::SpecOverrides;
 
     fn testnet(nodes: u32, zones: u32) -> Testnet {
-        let wish =
-            Wish { nodes: Some(nodes), zones: Some(zones), replicas: Some(1), ..Wish::default() };
-        Testnet::new("/nowhere".into(), wish.settle(ClusterId([7; 16])).unwrap().0)
+        let overrides = SpecOverrides {
+            nodes: Some(nodes),
+            zones: Some(zones),
+            replicas: Some(1),
+            ..SpecOverrides::default()
+        };
+        Testnet::new("/nowhere".into(), overrides.resolve(ClusterId([7; 16])).unwrap().0)
     }
 
-    fn names(nodes: &[Node]) -> String {
+    fn names(nodes: &[TestnetNode]) -> String {
         nodes.iter().map(|node| node.id.to_string()).collect::<Vec<_>>().join(" ")
     }
 
-    fn chosen(testnet: &Testnet, words: &str) -> Result<String, String> {
-        let mut selection = Selection::default();
-        for word in words.split_whitespace() {
-            let Selectors(words) = word.parse().map_err(|error: NoSelector| error.to_string())?;
-            selection.words.extend(words);
+    fn select_names(testnet: &Testnet, selectors: &str) -> Result<String, String> {
+        let mut selection = NodeSelection::default();
+        for selector in selectors.split_whitespace() {
+            let Selectors(selectors) =
+                selector.parse().map_err(|error: InvalidSelector| error.to_string())?;
+            selection.selectors.extend(selectors);
         }
         let owners = BTreeMap::from([
             ("cart:7".to_owned(), vec![NodeId(5), NodeId(2)]),
@@ -273,12 +278,11 @@ mod tests {
         Ok(names(&nodes))
     }
 
-    /// Each word alone and beside others; the order is the testnet's, and nobody comes twice.
     #[test]
-    fn words_and_who_is_meant() {
+    fn selectors_resolve_to_union_in_testnet_order() {
         let five = testnet(5, 3);
-        let check = |words: &str, expected: &str| {
-            assert_eq!(chosen(&five, words).as_deref(), Ok(expected), "{words}");
+        let check = |selectors: &str, expected: &str| {
+            assert_eq!(select_names(&five, selectors).as_deref(), Ok(expected), "{selectors}");
         };
         check("", "n1 n2 n3 n4 n5");
         check("n3", "n3");
@@ -294,12 +298,12 @@ mod tests {
         check("all", "n1 n2 n3 n4 n5");
     }
 
-    /// For every size: minority and majority share nobody, are all together, and one more could not be missed.
     #[test]
-    fn a_minority_can_be_missed() {
+    fn minority_and_majority_are_complementary_for_every_size() {
         for nodes in 1..=9 {
             let testnet = testnet(nodes, 1);
-            let count = |words| chosen(&testnet, words).map(|names| names.split(' ').count());
+            let count =
+                |selectors| select_names(&testnet, selectors).map(|names| names.split(' ').count());
             let (all, many) = (nodes as usize, count("majority").unwrap());
             assert!(2 * many > all && 2 * (many - 1) <= all, "{many} of {all}");
             match count("minority") {
@@ -309,40 +313,39 @@ mod tests {
         }
     }
 
-    /// What means nobody is refused, with what could be meant.
     #[test]
-    fn nobody_is_meant() {
+    fn invalid_selectors_are_rejected_with_alternatives() {
         let five = testnet(5, 3);
-        let check = |words: &str, part: &str| {
-            let error = chosen(&five, words).expect_err(words);
-            assert!(error.contains(part), "{words}: {error}");
+        let check = |selectors: &str, part: &str| {
+            let error = select_names(&five, selectors).expect_err(selectors);
+            assert!(error.contains(part), "{selectors}: {error}");
         };
         check("n9", "no node n9: it has n1 to n5");
         check("n1 n9", "no node n9");
         check("zone:z4", "no zone z4: it has z1, z2, z3");
         check("owners-of:far", "owns \"far\"");
-        for word in
+        for selector in
             ["z1", "zone", "zone:", "owners-of:", "n1,", ",n1", "one", "ALL", "rack:z1", "-1"]
         {
-            check(word, "is no node: n3 or 3, all");
+            check(selector, "expected n3 or 3, all");
         }
     }
 
-    /// The same seed chooses the same nodes, seeds together choose all, and never anybody who was not meant.
     #[test]
-    fn chance_repeats_itself() {
+    fn random_sample_is_reproducible_and_within_selection() {
         let five = testnet(5, 1);
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..200 {
-            let random = Some(SeededRng { count: 2, seed });
-            let selection = Selection { words: vec![Selector::Majority], random };
+            let random = Some(RandomSample { count: 2, seed });
+            let selection = NodeSelection { selectors: vec![Selector::Majority], random };
             let choose = || names(&selection.choose(&five, &BTreeMap::new()).unwrap());
             assert_eq!(choose(), choose());
             seen.insert(choose());
         }
         assert_eq!(seen.into_iter().collect::<Vec<_>>(), ["n1 n2", "n1 n3", "n2 n3"]);
-        let selection = Selection { words: vec![], random: Some(SeededRng { count: 6, seed: 1 }) };
+        let selection =
+            NodeSelection { selectors: vec![], random: Some(RandomSample { count: 6, seed: 1 }) };
         let error = selection.choose(&five, &BTreeMap::new()).unwrap_err();
-        assert!(error.to_string().contains("6 nodes by chance, and there are 5"), "{error}");
+        assert!(error.to_string().contains("cannot choose 6 random nodes out of 5"), "{error}");
     }
 }

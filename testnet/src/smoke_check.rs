@@ -1,57 +1,59 @@
-//! The first put and get of a testnet that was started: real ones, through the client that others embed.
+//! Verifies a newly started testnet with a put and a get through the regular client library.
 
 use std::time::{Duration, Instant};
 
-use atoll_client::{Client, Level, Options, Profile, QuorumRequest, Receipt, RequestError};
+use atoll_client::{
+    Client, ConsistencyLevel, Options, Profile, QuorumRequest, Receipt, RequestError,
+};
 
 use crate::testnet::Testnet;
 
-/// A put and the get after it.
+/// The results of the test put and get.
 #[derive(Clone, Debug)]
-pub struct Greeting {
+pub struct SmokeCheck {
     /// The key.
     pub key: String,
     /// The value.
     pub value: String,
-    /// Acknowledgements that the put waited for, answers that the get waited for.
+    /// The W of the put and the R of the get.
     pub quorum: u8,
-    /// Who has it.
+    /// The receipt of the put.
     pub put: Receipt,
-    /// How long it took here.
+    /// The latency of the put, as seen by the client.
     pub put_took: Duration,
-    /// Who answered.
+    /// The receipt of the get.
     pub get: Receipt,
-    /// How long it took here.
+    /// The latency of the get, as seen by the client.
     pub get_took: Duration,
 }
 
-/// Puts and gets a key of its own, with w=2 and r=2 if there are two copies.
+/// Writes and reads a reserved key, with W=2 and R=2 if there are at least two replicas.
 ///
 /// # Errors
-/// In words: it is the end of the start.
-pub(crate) async fn greet(testnet: &Testnet) -> Result<Greeting, String> {
+/// Returns a message if connecting or either request fails.
+pub(crate) async fn run_smoke_check(testnet: &Testnet) -> Result<SmokeCheck, String> {
     let profile = Profile::load(&testnet.profile()).map_err(|error| error.to_string())?;
     let client = Client::connect(&profile).await.map_err(|error| error.to_string())?;
-    // two of three see each other, two of more need not
+    // R=2 and W=2 overlap only for N <= 3.
     let owners = testnet.spec().replicas.min(3);
     let quorum = owners.min(2);
-    let level = Some(Level::Count(quorum));
+    let level = Some(ConsistencyLevel::Count(quorum));
     let options = Options {
         quorum: QuorumRequest { n: Some(owners), r: level, w: level, ..QuorumRequest::default() },
         timeout: Some(Duration::from_secs(5)),
         ..Options::default()
     };
-    let greeting = exchange(&client, quorum, &options).await;
+    let result = exchange(&client, quorum, &options).await;
     client.close().await;
-    greeting.map_err(|error| error.to_string())
+    result.map_err(|error| error.to_string())
 }
 
 async fn exchange(
     client: &Client,
     quorum: u8,
     options: &Options,
-) -> Result<Greeting, RequestError> {
-    // the greeting of the last start is replaced
+) -> Result<SmokeCheck, RequestError> {
+    // Overwrite the value from the previous start.
     let before = client.get(KEY.as_bytes(), options).await?;
     let start = Instant::now();
     let put = client.put(KEY.as_bytes(), VALUE, before.context.as_ref(), options).await?;
@@ -59,17 +61,17 @@ async fn exchange(
     let start = Instant::now();
     let get = client.get(KEY.as_bytes(), options).await?;
     let get_took = start.elapsed();
-    let seen = get.values.iter().find(|value| value.dot == put.dot);
-    let value = match seen {
+    let written = get.values.iter().find(|value| value.dot == put.dot);
+    let value = match written {
         Some(value) => String::from_utf8_lossy(&value.bytes).into_owned(),
         None => {
-            return Err(RequestError::Nonsense {
+            return Err(RequestError::InvalidReply {
                 node: format!("n{}", get.receipt.coordinator),
-                reason: format!("the value just put under {KEY} is not there"),
+                reason: format!("the get did not return the value just written to {KEY}"),
             });
         }
     };
-    Ok(Greeting {
+    Ok(SmokeCheck {
         key: KEY.to_owned(),
         value,
         quorum,
@@ -80,7 +82,7 @@ async fn exchange(
     })
 }
 
-/// Of the testnet itself, so that nobody's data is in its way.
+/// Namespaced so that it does not collide with user data.
 const KEY: &str = "testnet/hello";
 
 const VALUE: &str = "hello, reef";

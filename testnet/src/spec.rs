@@ -1,7 +1,8 @@
-//! What was asked of a testnet: given once, written down, never changed.
+//! The settings of a testnet, which are fixed at creation.
 //!
-//! A [`Wish`] is what one command says; most of it is left open. The first `up` settles it into [`Spec`] and writes
-//! `testnet.toml`. Every later `up` may repeat it but not contradict it: data was placed by it.
+//! [`SpecOverrides`] holds the options of one command. The first `up` resolves them into a
+//! [`TestnetSpec`] and writes `testnet.toml`. A later `up` may repeat the settings but not change
+//! them, because they determine the placement of data.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -21,56 +22,58 @@ use crate::{
     ports,
 };
 
-/// What one command asks for; `None` is "whatever it is, or the default".
+/// The options of one `up` command. `None` means the existing value, or the default for a new
+/// testnet.
 #[derive(Clone, Debug, Default)]
-pub struct Wish {
+pub struct SpecOverrides {
     /// Name, default `dev`.
     pub name: Option<String>,
     /// Nodes, 1 to [`NODES_MAX`], default 5.
     pub nodes: Option<u32>,
-    /// Zones, default 1; nodes are dealt out to them in turn.
+    /// Zones, default 1. Nodes are assigned round-robin.
     pub zones: Option<u32>,
-    /// Copies of each key, default 3.
+    /// Replication factor, default 3.
     pub replicas: Option<u8>,
     /// Partitions of the ring, default 1024.
     pub partitions: Option<u32>,
-    /// Where the first free block of ports is searched from, default [`ports::BASE_PORT`].
+    /// The lowest port to use, default [`ports::BASE_PORT`].
     pub base_port: Option<u16>,
-    /// Where it lives, default in the home.
-    pub folder: Option<PathBuf>,
-    /// Stays in the foreground and is removed at its end.
+    /// The testnet's directory, by default inside the state directory.
+    pub dir: Option<PathBuf>,
+    /// Whether the testnet is deleted when it stops.
     pub ephemeral: bool,
-    /// Its nodes may be broken on purpose, from now on.
+    /// Enables fault injection from now on.
     pub allow_faults: bool,
-    /// What its nodes do after a start if a replica is unreachable, from their next start on.
+    /// The behavior of a node that cannot reach a replica after a start. Applies from the next
+    /// start.
     pub unverified_start: Option<UnverifiedStart>,
 }
 
-/// What a testnet is.
+/// The saved settings of a testnet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Spec {
-    /// Of this file and of the folder's layout.
+pub struct TestnetSpec {
+    /// The version of this file and of the directory layout.
     format: u32,
     /// Its name.
     pub name: String,
     /// The cluster's id.
     pub cluster: ClusterId,
-    /// How many nodes: `n1` to this.
+    /// The initial number of nodes, named `n1`, `n2` and so on.
     pub nodes: u32,
-    /// How many zones: `z1` to this.
+    /// The number of zones, named `z1`, `z2` and so on.
     pub zones: u32,
-    /// Copies of each key.
+    /// The replication factor.
     pub replicas: u8,
     /// Partitions of the ring.
     pub partitions: Partitions,
     /// Where the search for ports began.
     pub base_port: u16,
-    /// What it found: the port of `n1`. The others follow.
+    /// The port of `n1`. The other nodes use the following ports.
     pub first_port: u16,
-    /// Whether it is removed at its end.
+    /// Whether the testnet is deleted when it stops.
     pub ephemeral: bool,
-    /// Whether its nodes may be broken on purpose. A later `up` may change this from no to yes.
+    /// Whether fault injection is enabled. A later `up` may enable it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_faults: bool,
     /// Passed to each node as `--unverified-start`, if set. A later `up` may change it.
@@ -78,65 +81,69 @@ pub struct Spec {
     pub unverified_start: Option<UnverifiedStart>,
 }
 
-/// Why a wish cannot be met. Nothing was changed.
+/// An error from validating or loading the settings. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum SpecError {
     /// The number of nodes is out of range.
-    #[error("{nodes} nodes: a testnet has 1 to {NODES_MAX}")]
+    #[error("cannot create {nodes} nodes: a testnet has 1 to {NODES_MAX}")]
     Nodes {
-        /// What was asked for.
+        /// The requested number of nodes.
         nodes: u32,
     },
     /// Zones out of range.
-    #[error("{zones} zones for {nodes} nodes: there are 1 to as many zones as nodes")]
+    #[error(
+        "cannot use {zones} zones with {nodes} nodes: expected at least one zone and at \
+             most one per node"
+    )]
     Zones {
-        /// What was asked for.
+        /// The requested number of zones.
         zones: u32,
-        /// Nodes there are.
+        /// The number of nodes.
         nodes: u32,
     },
     /// Too few nodes for the replicas.
-    #[error("{replicas} replicas of each key need as many nodes, and there are {nodes}")]
+    #[error("{replicas} replicas need at least as many nodes, but the testnet has {nodes}")]
     Replicas {
-        /// What was asked for, or the default.
+        /// The requested or default replication factor.
         replicas: u8,
-        /// Nodes there are.
+        /// The number of nodes.
         nodes: u32,
     },
-    /// Not a number of partitions.
+    /// The partition count is invalid.
     #[error(transparent)]
     Partitions(#[from] PartitionsError),
-    /// The planner refuses.
+    /// The placement planner rejected the settings.
     #[error(transparent)]
     View(#[from] ViewError),
-    /// A later command says something else than the first one.
+    /// An option conflicts with the saved settings.
     #[error(
-        "--{option} {wished} contradicts what testnet {name} was made with: {option} = {written}"
+        "--{option} {requested} conflicts with the saved settings of testnet {name}: \
+             {option} = {saved}"
     )]
     Contradiction {
         /// The testnet.
         name: String,
-        /// Which option.
+        /// The name of the option.
         option: &'static str,
-        /// What the command says.
-        wished: String,
-        /// What is written down.
-        written: String,
+        /// The requested value.
+        requested: String,
+        /// The saved value.
+        saved: String,
     },
     /// Written by another version of this program.
-    #[error("{} has format {format}, and this program knows {FORMAT} only", path.display())]
+    #[error("{} has format {format}, but this version supports only format {FORMAT}", path.display())]
     Format {
         /// The file.
         path: PathBuf,
-        /// Its number.
+        /// The format version in the file.
         format: u32,
     },
-    /// The file is damaged.
-    #[error("{} is damaged: {reason}", path.display())]
+    /// The file is corrupt.
+    #[error("cannot parse {}: {reason}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The parse error.
         reason: String,
     },
     /// The file cannot be read or written.
@@ -145,7 +152,7 @@ pub enum SpecError {
 }
 
 impl SpecError {
-    /// What to do about it.
+    /// Returns a suggested fix, if there is one.
     #[must_use]
     pub fn hint(&self) -> Option<String> {
         match self {
@@ -156,38 +163,38 @@ impl SpecError {
             }
             SpecError::Partitions(_) => Some("--partitions 1024".into()),
             SpecError::Contradiction { name, option, .. } => Some(format!(
-                "leave out --{option}, choose another --name, or begin anew after: \
-                 atoll testnet down {name} --remove"
+                "omit --{option}, choose another --name, or remove the testnet first: atoll \
+                     testnet down {name} --remove"
             )),
             SpecError::Format { path, .. } | SpecError::Malformed { path, .. } => {
-                let folder = path.parent().unwrap_or(path);
+                let dir = path.parent().unwrap_or(path);
                 Some(format!(
-                    "start it with the version that made it, or remove {} and begin anew",
-                    folder.display()
+                    "use the version that created the testnet, or delete {} and create it again",
+                    dir.display()
                 ))
             }
         }
     }
 }
 
-impl Wish {
-    /// The name, or the default one.
+impl SpecOverrides {
+    /// Returns the name, or the default name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.name.as_deref().unwrap_or("dev")
     }
 
-    /// Fills in the defaults and checks that such a testnet can be, with the planner's warnings. Ports come later:
-    /// the first one is still the base port.
+    /// Applies the defaults and validates the settings. Also returns the planner's warnings. Ports
+    /// are not allocated yet, so `first_port` is the base port.
     ///
     /// # Errors
     /// See [`SpecError`].
-    pub(crate) fn settle(
+    pub(crate) fn resolve(
         &self,
         cluster: ClusterId,
-    ) -> Result<(Spec, Vec<PlacementWarning>), SpecError> {
+    ) -> Result<(TestnetSpec, Vec<PlacementWarning>), SpecError> {
         let base_port = self.base_port.unwrap_or(ports::BASE_PORT);
-        let asked = Spec {
+        let spec = TestnetSpec {
             format: FORMAT,
             name: self.name().to_owned(),
             cluster,
@@ -204,21 +211,21 @@ impl Wish {
             allow_faults: self.allow_faults,
             unverified_start: self.unverified_start,
         };
-        asked.check_numbers()?;
-        let (_, warnings) = asked.view()?;
-        Ok((asked, warnings))
+        spec.check_numbers()?;
+        let (_, warnings) = spec.view()?;
+        Ok((spec, warnings))
     }
 }
 
-impl Spec {
-    /// What would have been asked for a cluster that exists. The port is still to be found.
-    pub(crate) fn remade(
+impl TestnetSpec {
+    /// Derives the spec of an existing cluster. Ports are not allocated yet.
+    pub(crate) fn from_view(
         name: &str,
         view: &View,
         nodes: u32,
         zones: u32,
-    ) -> Result<Spec, SpecError> {
-        let asked = Spec {
+    ) -> Result<TestnetSpec, SpecError> {
+        let spec = TestnetSpec {
             format: FORMAT,
             name: name.to_owned(),
             cluster: view.cluster(),
@@ -232,35 +239,35 @@ impl Spec {
             allow_faults: false,
             unverified_start: None,
         };
-        asked.check_numbers()?;
-        Ok(asked)
+        spec.check_numbers()?;
+        Ok(spec)
     }
 
-    /// Reads what is written in a folder, `None` if nothing is.
+    /// Reads the spec from a testnet's directory. Returns `None` if the file does not exist.
     ///
     /// # Errors
     /// [`SpecError::Format`], [`SpecError::Malformed`], [`SpecError::File`].
-    pub(crate) fn load(folder: &Path) -> Result<Option<Spec>, SpecError> {
-        let path = folder.join(FILE);
+    pub(crate) fn load(dir: &Path) -> Result<Option<TestnetSpec>, SpecError> {
+        let path = dir.join(FILE);
         let Some(text) = files::read(&path)? else { return Ok(None) };
         let malformed = |reason: toml::de::Error| SpecError::Malformed {
             path: path.clone(),
-            reason: small_file::in_short(reason),
+            reason: small_file::truncate_message(reason),
         };
-        let Numbered { format } = toml::from_str(&text).map_err(malformed)?;
+        let FormatHeader { format } = toml::from_str(&text).map_err(malformed)?;
         if format != FORMAT {
             return Err(SpecError::Format { path, format });
         }
-        let asked: Spec = toml::from_str(&text).map_err(malformed)?;
-        // somebody may have edited it
-        if let Err(error) = asked.check_numbers() {
+        let spec: TestnetSpec = toml::from_str(&text).map_err(malformed)?;
+        // The file may have been edited manually.
+        if let Err(error) = spec.check_numbers() {
             return Err(SpecError::Malformed { path, reason: error.to_string() });
         }
-        Ok(Some(asked))
+        Ok(Some(spec))
     }
 
     fn check_numbers(&self) -> Result<(), SpecError> {
-        let &Spec { nodes, zones, replicas, .. } = self;
+        let &TestnetSpec { nodes, zones, replicas, .. } = self;
         if nodes == 0 || nodes > NODES_MAX {
             return Err(SpecError::Nodes { nodes });
         }
@@ -273,44 +280,44 @@ impl Spec {
         Ok(())
     }
 
-    /// Writes it down.
-    pub(crate) fn save(&self, folder: &Path) -> Result<(), FileError> {
+    /// Writes the spec to a testnet's directory.
+    pub(crate) fn save(&self, dir: &Path) -> Result<(), FileError> {
         let text = toml::to_string(self).expect("plain data");
-        files::write(&folder.join(FILE), &format!("{HEADING}{text}"), files::PUBLIC)
+        files::write(&dir.join(FILE), &format!("{HEADING}{text}"), files::PUBLIC)
     }
 
-    /// Refuses a wish that says something else.
+    /// Checks that the options do not conflict with this spec.
     ///
     /// # Errors
     /// [`SpecError::Contradiction`].
-    pub(crate) fn check(&self, wish: &Wish) -> Result<(), SpecError> {
-        // the port that was found is as good an answer as the one the search began at
-        let base_port = match wish.base_port {
+    pub(crate) fn check(&self, overrides: &SpecOverrides) -> Result<(), SpecError> {
+        // Accept the allocated first port as well as the original base port.
+        let base_port = match overrides.base_port {
             Some(port) if port == self.first_port => self.first_port,
             Some(_) | None => self.base_port,
         };
         let pairs = [
-            ("nodes", wish.nodes, self.nodes),
-            ("zones", wish.zones, self.zones),
-            ("replicas", wish.replicas.map(u32::from), u32::from(self.replicas)),
-            ("partitions", wish.partitions, self.partitions.count()),
-            ("base-port", wish.base_port.map(u32::from), u32::from(base_port)),
+            ("nodes", overrides.nodes, self.nodes),
+            ("zones", overrides.zones, self.zones),
+            ("replicas", overrides.replicas.map(u32::from), u32::from(self.replicas)),
+            ("partitions", overrides.partitions, self.partitions.count()),
+            ("base-port", overrides.base_port.map(u32::from), u32::from(base_port)),
         ];
-        let contradiction = |option, wished: String, written: String| SpecError::Contradiction {
+        let contradiction = |option, requested: String, saved: String| SpecError::Contradiction {
             name: self.name.clone(),
             option,
-            wished,
-            written,
+            requested,
+            saved,
         };
-        for (option, wished, written) in pairs {
-            match wished {
-                Some(wished) if wished != written => {
-                    return Err(contradiction(option, wished.to_string(), written.to_string()));
+        for (option, requested, saved) in pairs {
+            match requested {
+                Some(requested) if requested != saved => {
+                    return Err(contradiction(option, requested.to_string(), saved.to_string()));
                 }
                 Some(_) | None => {}
             }
         }
-        if wish.ephemeral && !self.ephemeral {
+        if overrides.ephemeral && !self.ephemeral {
             return Err(contradiction(
                 "ephemeral",
                 "true".into(),
@@ -320,13 +327,13 @@ impl Spec {
         Ok(())
     }
 
-    /// The members: `n1` at the first port, nodes dealt out to the zones in turn.
+    /// Returns the initial members, with consecutive ports and round-robin zones.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         (0..self.nodes)
             .map(|index| {
                 let port = u32::from(self.first_port) + index;
-                // only before a block was chosen; the search ends below the last port
+                // Overflow is possible only before the ports are allocated.
                 let port = u16::try_from(port).unwrap_or(u16::MAX);
                 Member {
                     id: NodeId(index + 1),
@@ -340,30 +347,30 @@ impl Spec {
             .collect()
     }
 
-    /// The first view of the cluster.
+    /// Creates the initial view of the cluster.
     ///
     /// # Errors
-    /// The planner refuses.
+    /// The placement planner rejects the settings.
     pub(crate) fn view(&self) -> Result<(View, Vec<PlacementWarning>), ViewError> {
         View::create(self.cluster, self.partitions, self.replicas, self.members())
     }
 }
 
 #[derive(Deserialize)]
-struct Numbered {
+struct FormatHeader {
     format: u32,
 }
 
 /// The name of the file.
-pub(crate) const FILE: &str = crate::home::SPEC_FILE;
+pub(crate) const FILE: &str = crate::state_dir::SPEC_FILE;
 
-/// More nodes than that on one machine say nothing about a cluster any more.
+/// The maximum number of nodes. More nodes on one machine would not behave like a real cluster.
 pub const NODES_MAX: u32 = 64;
 
 const FORMAT: u32 = 1;
 
 const HEADING: &str =
-    "# What this testnet was made with. Written once; a changed line does not move any data.\n";
+    "# Creation settings of this testnet. Do not edit: changes do not move any data.\n";
 
 #[cfg(test)]
 mod tests {
@@ -371,25 +378,24 @@ mod tests {
 
     const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-    fn settled(wish: &Wish) -> Spec {
-        wish.settle(CLUSTER).unwrap().0
+    fn resolved(overrides: &SpecOverrides) -> TestnetSpec {
+        overrides.resolve(CLUSTER).unwrap().0
     }
 
-    /// The file as it is written, and that it reads back as itself.
     #[test]
-    fn the_file() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(Spec::load(folder.path()).unwrap().is_none());
-        let asked = settled(&Wish::default());
-        asked.save(folder.path()).unwrap();
-        assert_eq!(Spec::load(folder.path()).unwrap(), Some(asked.clone()));
-        let faulty = settled(&Wish { allow_faults: true, ..Wish::default() });
-        faulty.save(folder.path()).unwrap();
-        assert_eq!(Spec::load(folder.path()).unwrap(), Some(faulty));
-        asked.save(folder.path()).unwrap();
-        let text = std::fs::read_to_string(folder.path().join(FILE)).unwrap();
+    fn spec_file_round_trips_and_has_expected_text() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(TestnetSpec::load(dir.path()).unwrap().is_none());
+        let spec = resolved(&SpecOverrides::default());
+        spec.save(dir.path()).unwrap();
+        assert_eq!(TestnetSpec::load(dir.path()).unwrap(), Some(spec.clone()));
+        let faulty = resolved(&SpecOverrides { allow_faults: true, ..SpecOverrides::default() });
+        faulty.save(dir.path()).unwrap();
+        assert_eq!(TestnetSpec::load(dir.path()).unwrap(), Some(faulty));
+        spec.save(dir.path()).unwrap();
+        let text = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
         let expected = "\
-# What this testnet was made with. Written once; a changed line does not move any data.
+# Creation settings of this testnet. Do not edit: changes do not move any data.
 format = 1
 name = \"dev\"
 cluster = \"07070707070707070707070707070707\"
@@ -404,87 +410,94 @@ ephemeral = false
         assert_eq!(text, expected);
     }
 
-    /// Another format number is refused, also if the rest of the file means nothing to us; so is damage.
     #[test]
-    fn other_formats() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(FILE);
+    fn unknown_format_and_corrupt_file_are_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE);
         std::fs::write(&path, "format = 2\nislands = 3\n").unwrap();
-        let error = Spec::load(folder.path()).unwrap_err();
+        let error = TestnetSpec::load(dir.path()).unwrap_err();
         assert!(matches!(error, SpecError::Format { format: 2, .. }));
-        assert!(error.hint().unwrap().contains("begin anew"));
-        for text in ["", "format = 1\n", "format = 1\nislands = 3\n", "nonsense"] {
+        assert!(error.hint().unwrap().contains("create it again"));
+        for text in ["", "format = 1\n", "format = 1\nislands = 3\n", "garbage"] {
             std::fs::write(&path, text).unwrap();
-            assert!(matches!(Spec::load(folder.path()), Err(SpecError::Malformed { .. })));
+            assert!(matches!(TestnetSpec::load(dir.path()), Err(SpecError::Malformed { .. })));
         }
-        settled(&Wish::default()).save(folder.path()).unwrap();
+        resolved(&SpecOverrides::default()).save(dir.path()).unwrap();
         let text = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, text.replace("zones = 1", "zones = 0")).unwrap();
-        assert!(matches!(Spec::load(folder.path()), Err(SpecError::Malformed { .. })));
+        assert!(matches!(TestnetSpec::load(dir.path()), Err(SpecError::Malformed { .. })));
     }
 
-    /// Repeating what was asked is fine, and so is saying nothing; anything else names both values.
     #[test]
-    fn contradictions() {
-        let mut asked = settled(&Wish { nodes: Some(4), ..Wish::default() });
-        asked.first_port = 7411;
-        let check = |wish: Wish, expected: Option<&str>| {
-            let error = asked.check(&wish).err().map(|error| error.to_string());
-            let expected = expected
-                .map(|text| text.replacen("vs", "contradicts what testnet dev was made with:", 1));
+    fn conflicting_options_are_rejected_with_both_values() {
+        let mut spec = resolved(&SpecOverrides { nodes: Some(4), ..SpecOverrides::default() });
+        spec.first_port = 7411;
+        let check = |overrides: SpecOverrides, expected: Option<&str>| {
+            let error = spec.check(&overrides).err().map(|error| error.to_string());
+            let expected = expected.map(|text| {
+                text.replacen("vs", "conflicts with the saved settings of testnet dev:", 1)
+            });
             assert_eq!(error, expected);
         };
-        let wish = Wish::default;
-        check(wish(), None);
-        check(Wish { nodes: Some(4), zones: Some(1), replicas: Some(3), ..wish() }, None);
-        check(Wish { base_port: Some(7401), ..wish() }, None);
-        check(Wish { base_port: Some(7411), ..wish() }, None);
-        check(Wish { nodes: Some(5), ..wish() }, Some("--nodes 5 vs nodes = 4"));
-        check(Wish { zones: Some(2), ..wish() }, Some("--zones 2 vs zones = 1"));
-        check(Wish { replicas: Some(1), ..wish() }, Some("--replicas 1 vs replicas = 3"));
+        let overrides = SpecOverrides::default;
+        check(overrides(), None);
         check(
-            Wish { partitions: Some(64), ..wish() },
+            SpecOverrides { nodes: Some(4), zones: Some(1), replicas: Some(3), ..overrides() },
+            None,
+        );
+        check(SpecOverrides { base_port: Some(7401), ..overrides() }, None);
+        check(SpecOverrides { base_port: Some(7411), ..overrides() }, None);
+        check(SpecOverrides { nodes: Some(5), ..overrides() }, Some("--nodes 5 vs nodes = 4"));
+        check(SpecOverrides { zones: Some(2), ..overrides() }, Some("--zones 2 vs zones = 1"));
+        check(
+            SpecOverrides { replicas: Some(1), ..overrides() },
+            Some("--replicas 1 vs replicas = 3"),
+        );
+        check(
+            SpecOverrides { partitions: Some(64), ..overrides() },
             Some("--partitions 64 vs partitions = 1024"),
         );
         check(
-            Wish { base_port: Some(8000), ..wish() },
+            SpecOverrides { base_port: Some(8000), ..overrides() },
             Some("--base-port 8000 vs base-port = 7401"),
         );
         check(
-            Wish { ephemeral: true, ..wish() },
+            SpecOverrides { ephemeral: true, ..overrides() },
             Some("--ephemeral true vs ephemeral = false (its data is kept)"),
         );
     }
 
-    /// What cannot be is refused with what could be instead.
     #[test]
-    fn impossible_wishes() {
-        let check = |wish: Wish, what: &str, mend: Option<&str>| {
-            let error = wish.settle(CLUSTER).unwrap_err();
-            assert!(error.to_string().contains(what), "{error}");
-            assert_eq!(error.hint().as_deref(), mend, "{error}");
+    fn invalid_settings_are_rejected_with_hints() {
+        let check = |overrides: SpecOverrides, message: &str, hint: Option<&str>| {
+            let error = overrides.resolve(CLUSTER).unwrap_err();
+            assert!(error.to_string().contains(message), "{error}");
+            assert_eq!(error.hint().as_deref(), hint, "{error}");
         };
-        let wish = |nodes, zones, replicas| Wish {
+        let overrides = |nodes, zones, replicas| SpecOverrides {
             nodes: Some(nodes),
             zones: Some(zones),
             replicas: Some(replicas),
-            ..Wish::default()
+            ..SpecOverrides::default()
         };
-        check(wish(0, 1, 1), "0 nodes", None);
-        check(wish(65, 1, 1), "65 nodes", None);
-        check(wish(3, 0, 1), "0 zones", Some("--zones 1, up to --zones 3"));
-        check(wish(3, 4, 1), "4 zones", Some("--zones 1, up to --zones 3"));
-        check(wish(2, 1, 3), "3 replicas", Some("--replicas 2, or --nodes 3"));
-        check(wish(3, 1, 0), "0 replicas", None);
-        let odd = Wish { partitions: Some(1000), ..Wish::default() };
+        check(overrides(0, 1, 1), "0 nodes", None);
+        check(overrides(65, 1, 1), "65 nodes", None);
+        check(overrides(3, 0, 1), "0 zones", Some("--zones 1, up to --zones 3"));
+        check(overrides(3, 4, 1), "4 zones", Some("--zones 1, up to --zones 3"));
+        check(overrides(2, 1, 3), "3 replicas", Some("--replicas 2, or --nodes 3"));
+        check(overrides(3, 1, 0), "0 replicas", None);
+        let odd = SpecOverrides { partitions: Some(1000), ..SpecOverrides::default() };
         check(odd, "1000", Some("--partitions 1024"));
     }
 
-    /// Nodes are dealt out to the zones in turn and stand at one port after the other.
     #[test]
-    fn members_by_zone_and_port() {
-        let asked = settled(&Wish { zones: Some(3), base_port: Some(9001), ..Wish::default() });
-        let members: Vec<String> = asked
+    fn members_get_round_robin_zones_and_consecutive_ports() {
+        let spec = resolved(&SpecOverrides {
+            zones: Some(3),
+            base_port: Some(9001),
+            ..SpecOverrides::default()
+        });
+        let members: Vec<String> = spec
             .members()
             .iter()
             .map(|member| format!("{} {} {}", member.id, member.address, member.zone))

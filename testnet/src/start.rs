@@ -1,7 +1,7 @@
-//! Starting nodes: the processes, and the wait until each answers or has failed.
+//! Starts node processes and waits until they are ready.
 //!
-//! A node that ends instead of becoming ready is noticed at that moment, because here it is still our child. What we
-//! know of its end (exit status, last lines of its log) goes into the error: nobody should have to look for it.
+//! A node that exits during startup is detected immediately, because it is still a child process.
+//! The error includes its exit status and its last log lines.
 
 use std::{
     collections::BTreeSet,
@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_node::storage::directory::{Directory, DirectoryError};
+use atoll_node::storage::directory::{DataDirectory, DirectoryError};
 use atoll_ring::NodeId;
 use rustix::process::Signal;
 use tokio::{
@@ -23,101 +23,104 @@ use tokio::{
 };
 
 use crate::{
-    event::{Event, Hear},
+    event::{EventSink, TestnetEvent},
     files::FileError,
     grow,
-    node::Node,
-    pid_file::Condition,
+    node::TestnetNode,
+    pid_file::ProcessCondition,
     poll,
-    probe::{Probe, ProbeError},
+    probe::{NodeProbe, ProbeError},
     stop::stop_rest,
-    testnet::{OpenError, Testnet},
+    testnet::{Testnet, TestnetOpenError},
 };
 
-/// What nodes are started with, and how long they may take.
+/// The executables, arguments and timeouts used to start and stop nodes.
 #[derive(Clone, Debug)]
 pub struct Launcher {
     /// The server, called as `SERVER run --config FILE [--first-start] [ARGUMENTS]`.
     pub server: PathBuf,
     /// The `atoll` executable, which runs the gateway and the commands of a scenario.
     pub program: PathBuf,
-    /// What is added to the command line of each node. Only for this start: another `up` or `start` knows nothing of it.
-    /// Of a testnet that allows faults each node is told so without this.
+    /// Extra arguments for each node, for this start only. `--allow-faults` is added automatically
+    /// if the testnet allows faults.
     pub node_arguments: Vec<String>,
-    /// How long a node may take to answer. Default 20 s: a big data directory is read at start.
+    /// Startup timeout of a node. Default 20 s, to allow for recovery of a large data directory.
     pub ready_limit: Duration,
-    /// How long a node may take to end before it is killed. Default 10 s.
+    /// Shutdown timeout, after which a node is killed. Default 10 s.
     pub stop_limit: Duration,
 }
 
-/// Why a node did not become ready.
+/// An error from starting nodes.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Its process could not be started.
     #[error("{node} could not be started: cannot run atolld: {source}")]
     Spawn {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// Its process ended.
-    #[error("{node} did not become ready: it {}", ended(*status))]
+    /// Its process exited.
+    #[error("{node} did not become ready: it {}", describe_exit(*status))]
     Exited {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// How.
+        /// The exit status.
         status: ExitStatus,
-        /// The last lines it has written since this start.
+        /// The last log lines since this start.
         last_lines: Vec<String>,
         /// The log.
         log: PathBuf,
     },
-    /// It runs and does not answer.
+    /// The process is running but did not become ready in time.
     #[error("{node} did not become ready within {} s: {reason}", limit.as_secs())]
-    Silent {
-        /// Which node.
+    Timeout {
+        /// The node.
         node: NodeId,
-        /// What asking it led to.
+        /// The result of the last status request.
         reason: String,
-        /// How long it was asked.
+        /// The timeout.
         limit: Duration,
-        /// The last lines it has written since this start.
+        /// The last log lines since this start.
         last_lines: Vec<String>,
         /// The log.
         log: PathBuf,
     },
-    /// The ring has let all of them go.
-    #[error("{} no member of the ring any more, and cannot come back under that name", are(nodes))]
+    /// All requested nodes have been removed from the ring.
+    #[error(
+        "{} no longer in the ring and cannot rejoin with the same node ID",
+        nodes_with_verb(nodes)
+    )]
     NoMembers {
-        /// Who was to be started.
+        /// The requested nodes.
         nodes: Vec<NodeId>,
     },
     /// A data directory was written by another version.
     #[error(transparent)]
     Format(#[from] DirectoryError),
-    /// Nobody can be asked.
+    /// The status probe cannot be opened.
     #[error(transparent)]
     Probe(#[from] ProbeError),
-    /// Who has gone cannot be read or written down.
+    /// The membership file cannot be read or written.
     #[error(transparent)]
-    Open(#[from] OpenError),
-    /// A file.
+    Open(#[from] TestnetOpenError),
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The user has changed his mind.
+    /// The user interrupted the command.
     #[error("interrupted")]
     Interrupted,
 }
 
 impl StartError {
-    /// The node that failed.
+    /// Returns the node that failed, if the error concerns one node.
     #[must_use]
     pub fn node(&self) -> Option<NodeId> {
         match self {
             StartError::Spawn { node, .. }
             | StartError::Exited { node, .. }
-            | StartError::Silent { node, .. } => Some(*node),
+            | StartError::Timeout { node, .. } => Some(*node),
             StartError::NoMembers { .. }
             | StartError::Format(_)
             | StartError::Probe(_)
@@ -127,12 +130,12 @@ impl StartError {
         }
     }
 
-    /// What it had to say, and where it said it.
+    /// Returns the failed node's last log lines and the path of its log.
     #[must_use]
     pub fn log(&self) -> Option<(&[String], &Path)> {
         match self {
             StartError::Exited { last_lines, log, .. }
-            | StartError::Silent { last_lines, log, .. } => Some((last_lines, log)),
+            | StartError::Timeout { last_lines, log, .. } => Some((last_lines, log)),
             StartError::Spawn { .. }
             | StartError::NoMembers { .. }
             | StartError::Format(_)
@@ -144,11 +147,16 @@ impl StartError {
     }
 }
 
-/// Starts the processes of those of these nodes that do not run, and waits for none. The testnet's lock must be held.
+/// Spawns the nodes that are not running, without waiting for them. The testnet's lock must be
+/// held.
 ///
 /// # Errors
-/// A process cannot be started, or a file not be read.
-pub fn begin(testnet: &Testnet, launcher: &Launcher, nodes: &[Node]) -> Result<(), StartError> {
+/// A process cannot be started or a file cannot be read.
+pub fn spawn_missing(
+    testnet: &Testnet,
+    launcher: &Launcher,
+    nodes: &[TestnetNode],
+) -> Result<(), StartError> {
     for node in nodes {
         if !node.has_process()? {
             launcher.spawn(testnet, node)?;
@@ -157,31 +165,32 @@ pub fn begin(testnet: &Testnet, launcher: &Launcher, nodes: &[Node]) -> Result<(
     Ok(())
 }
 
-/// Starts these nodes as far as they do not run, and waits until all are ready. If one fails, or `interrupted` comes
-/// first, ends those it has started. Who is no member of the ring any more is no failure as long as another one is. The
-/// testnet's lock must be held.
+/// Starts the nodes that are not running and waits until all are ready. On failure or interruption,
+/// stops the nodes that it started. Nodes that were removed from the ring are skipped, unless all
+/// of them were. The testnet's lock must be held.
 ///
 /// # Errors
 /// See [`StartError`].
 pub async fn start(
     testnet: &Testnet,
     launcher: &Launcher,
-    nodes: Vec<Node>,
+    nodes: Vec<TestnetNode>,
     interrupted: impl Future<Output = ()>,
-    hear: Hear<'_>,
+    on_event: EventSink<'_>,
 ) -> Result<(), StartError> {
     let mut started = Vec::new();
     let outcome = tokio::select! { biased;
         () = interrupted => Err(StartError::Interrupted),
-        outcome = start_all(testnet, launcher, nodes, &mut started, hear) => outcome.map(|_| ()),
+        outcome = start_all(testnet, launcher, nodes, &mut started, on_event) => outcome.map(|_| ()),
     };
     if outcome.is_err() {
-        stop_rest(started, launcher.stop_limit, hear).await?;
+        stop_rest(started, launcher.stop_limit, on_event).await?;
     }
     outcome
 }
 
-/// How many threads a node has whose settings do not say. Unless it is set, the nodes of a testnet divide the cores among them.
+/// The environment variable for a node's default thread count. If it is unset, the nodes of a
+/// testnet divide the cores evenly.
 const THREADS: &str = "ATOLL_THREADS";
 
 impl Launcher {
@@ -200,7 +209,7 @@ impl Launcher {
         })
     }
 
-    /// How long another command that starts or stops nodes is waited for: as long as that may take.
+    /// Returns the timeout for the testnet's lock, which covers another command's start or stop.
     #[must_use]
     pub fn lock_limit(&self) -> Duration {
         self.ready_limit.max(self.stop_limit) + Duration::from_secs(5)
@@ -211,7 +220,11 @@ impl Launcher {
     }
 
     /// Starts the process of a node.
-    pub(crate) fn spawn(&self, testnet: &Testnet, node: &Node) -> Result<Starting, StartError> {
+    pub(crate) fn spawn(
+        &self,
+        testnet: &Testnet,
+        node: &TestnetNode,
+    ) -> Result<StartingNode, StartError> {
         let mut command = Command::new(&self.server);
         command.args(["run", "--config"]).arg(node.config());
         if node.is_first_start() {
@@ -226,42 +239,46 @@ impl Launcher {
         }
         command.args(testnet.spec().unverified_start.map(|it| format!("--unverified-start={it}")));
         command.args(&self.node_arguments);
-        command.current_dir(node.folder());
+        command.current_dir(node.dir());
         let since = Instant::now();
-        let (child, log_from) = outliving(command, &node.log())?;
+        let (child, log_from) = spawn_detached(command, &node.log())?;
         let child = child.map_err(|source| StartError::Spawn { node: node.id, source })?;
-        node.process().note(&child)?;
-        Ok(Starting { node: node.clone(), child, log_from, since })
+        node.process().record_child(&child)?;
+        Ok(StartingNode { node: node.clone(), child, log_from, since })
     }
 }
 
-/// Starts a process that outlives us: in a process group of its own no Ctrl-C reaches it, and of our files it gets none but its
-/// log. We may have some from whoever started us, such as a lock that a script holds or the end of a pipe that somebody reads;
-/// with the process they would stay open for days. Also tells where in the log its lines begin.
-pub(crate) fn outliving(
+/// Spawns a detached process with its output appended to the log at `path`. Also returns the offset
+/// at which its output begins.
+///
+/// The process gets its own process group, so Ctrl-C does not reach it. It inherits no other file
+/// descriptors, because a lock or pipe from the calling script would otherwise stay open for as
+/// long as the process runs.
+pub(crate) fn spawn_detached(
     mut command: Command,
     path: &Path,
 ) -> Result<(io::Result<Child>, u64), FileError> {
     let log = OpenOptions::new().append(true).create(true).open(path);
-    let log = log.map_err(FileError::of("open", path))?;
-    let log_from = log.metadata().map_err(FileError::of("read", path))?.len();
-    let second = log.try_clone().map_err(FileError::of("open", path))?;
+    let log = log.map_err(FileError::context("open", path))?;
+    let log_from = log.metadata().map_err(FileError::context("read", path))?.len();
+    let second = log.try_clone().map_err(FileError::context("open", path))?;
     command.stdin(Stdio::null()).stdout(log).stderr(second).process_group(0);
-    close_fds::set_fds_cloexec_threadsafe(AFTER_STDERR, &[]); // what we have opened ourselves is so already
+    // files opened by Rust already have CLOEXEC
+    close_fds::set_fds_cloexec_threadsafe(AFTER_STDERR, &[]);
     Ok((command.spawn(), log_from))
 }
 
 /// A node whose process was just started.
-pub(crate) struct Starting {
-    node: Node,
+pub(crate) struct StartingNode {
+    node: TestnetNode,
     child: Child,
     log_from: u64,
     since: Instant,
 }
 
-impl Starting {
-    /// Waits until the node answers; an end of its process is noticed at once.
-    async fn ready(mut self, probe: Probe, limit: Duration) -> Result<Waited, StartError> {
+impl StartingNode {
+    /// Waits until the node is ready or its process exits.
+    async fn ready(mut self, probe: NodeProbe, limit: Duration) -> Result<WaitOutcome, StartError> {
         let outcome = tokio::select! { biased;
             status = self.child.wait() => {
                 Err(status.map_err(|source| StartError::Spawn { node: self.node.id, source })?)
@@ -273,15 +290,15 @@ impl Starting {
         let last_lines = || last_lines(&log, self.log_from);
         match outcome {
             Ok(Ok(_)) => {
-                self.node.note_was_ready()?;
-                Ok(Waited::Ready(self.node, Some(self.since.elapsed())))
+                self.node.mark_was_ready()?;
+                Ok(WaitOutcome::Ready(self.node, Some(self.since.elapsed())))
             }
             Ok(Err(reason)) => {
-                Err(StartError::Silent { node, reason, limit, last_lines: last_lines(), log })
+                Err(StartError::Timeout { node, reason, limit, last_lines: last_lines(), log })
             }
             Err(status) if status.code() == Some(REMOVED) => {
                 self.node.process().forget()?;
-                Ok(Waited::LetGo(node))
+                Ok(WaitOutcome::Removed(node))
             }
             Err(status) => {
                 self.node.process().forget()?;
@@ -291,34 +308,34 @@ impl Starting {
     }
 }
 
-/// Starts those of these nodes that do not run, lets paused ones go on, and waits until all are ready; the first failure
-/// ends the wait. Puts those it has started into `started` at once, and tells how many did not run before. Nodes that the
-/// ring has let go are none of the testnet's afterwards.
+/// Starts stopped nodes, resumes paused ones and waits until all are ready or one fails. Adds each
+/// spawned node to `started` immediately. Returns the number of nodes started or resumed. Nodes
+/// that have left the ring are removed from the testnet.
 pub(crate) async fn start_all(
     testnet: &Testnet,
     launcher: &Launcher,
-    nodes: Vec<Node>,
-    started: &mut Vec<Node>,
-    hear: Hear<'_>,
+    nodes: Vec<TestnetNode>,
+    started: &mut Vec<TestnetNode>,
+    on_event: EventSink<'_>,
 ) -> Result<usize, StartError> {
     check_formats(testnet)?;
-    let probe = Probe::open(testnet)?;
+    let probe = NodeProbe::open(testnet)?;
     let limit = launcher.ready_limit;
     let mut waits = JoinSet::new();
-    let (mut changed, mut told) = (0, BTreeSet::new());
+    let (mut changed, mut removed) = (0, BTreeSet::new());
     let wanted: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
     for node in nodes {
         match node.condition()? {
-            Condition::Running(_) => {
-                waits.spawn(answering(node, probe.clone(), limit));
+            ProcessCondition::Running(_) => {
+                waits.spawn(wait_for_existing(node, probe.clone(), limit));
             }
-            Condition::Paused(_) => {
+            ProcessCondition::Paused(_) => {
                 node.signal(Signal::CONT)?;
-                hear(Event::Resumed { node: node.id });
+                on_event(TestnetEvent::Resumed { node: node.id });
                 changed += 1;
-                waits.spawn(answering(node, probe.clone(), limit));
+                waits.spawn(wait_for_existing(node, probe.clone(), limit));
             }
-            Condition::Stopped | Condition::Dead => {
+            ProcessCondition::Stopped | ProcessCondition::Dead => {
                 let starting = launcher.spawn(testnet, &node)?;
                 started.push(node);
                 changed += 1;
@@ -328,53 +345,60 @@ pub(crate) async fn start_all(
     }
     while let Some(wait) = waits.join_next().await {
         match wait.expect("waiting does not panic")? {
-            Waited::Ready(node, after) => hear(Event::Ready { node: node.id, after }),
-            Waited::Ended(node) => {
+            WaitOutcome::Ready(node, after) => {
+                on_event(TestnetEvent::Ready { node: node.id, after })
+            }
+            WaitOutcome::Ended(node) => {
                 let starting = launcher.spawn(testnet, &node)?;
                 started.push(node);
                 changed += 1;
                 waits.spawn(starting.ready(probe.clone(), limit));
             }
-            Waited::LetGo(node) => {
-                told.insert(node);
+            WaitOutcome::Removed(node) => {
+                removed.insert(node);
             }
         }
     }
     if changed > 0 {
-        let gone = grow::take_over(testnet, &told, launcher.stop_limit, hear).await?;
+        let gone =
+            grow::sync_removed_nodes(testnet, &removed, launcher.stop_limit, on_event).await?;
         if wanted.iter().all(|node| gone.contains(node)) {
             return Err(StartError::NoMembers { nodes: wanted });
         }
     }
-    // also if all ran already: `begin` may have started them a moment ago
+    // Wait even if all were running: `spawn_missing` may have just started them.
     let mut running = Vec::new();
     for node in testnet.nodes() {
-        if matches!(node.condition()?, Condition::Running(_)) {
+        if matches!(node.condition()?, ProcessCondition::Running(_)) {
             running.push(node);
         }
     }
-    probe.until_they_hear_each_other(&running, HEARD_LIMIT).await;
+    probe.until_connected(&running, CONNECT_TIMEOUT).await;
     Ok(changed)
 }
 
 /// Fails if any node has data of another format. Starting only the nodes that have no data yet
 /// would leave a testnet that no version can run.
 pub(crate) fn check_formats(testnet: &Testnet) -> Result<(), StartError> {
-    Ok(testnet.nodes().iter().try_for_each(|node| Directory::check_format(&node.data()))?)
+    Ok(testnet.nodes().iter().try_for_each(|node| DataDirectory::check_format(&node.data()))?)
 }
 
-/// What came of waiting for a node.
-enum Waited {
-    /// It answers; after so long, if we have started it.
-    Ready(Node, Option<Duration>),
-    /// Its process, which was there before us, was about to end and has ended.
-    Ended(Node),
-    /// It was told that the ring has let it go, and has ended.
-    LetGo(NodeId),
+/// The result of waiting for one node.
+enum WaitOutcome {
+    /// The node is ready. Includes the startup time if this command started it.
+    Ready(TestnetNode, Option<Duration>),
+    /// The node's existing process exited during the wait.
+    Ended(TestnetNode),
+    /// The node exited because it was removed from the ring.
+    Removed(NodeId),
 }
 
-/// A node that somebody else started: all we can do is ask, and see whether it is still there.
-async fn answering(node: Node, probe: Probe, limit: Duration) -> Result<Waited, StartError> {
+/// Polls a node that another command started until it is ready or its process exits.
+async fn wait_for_existing(
+    node: TestnetNode,
+    probe: NodeProbe,
+    limit: Duration,
+) -> Result<WaitOutcome, StartError> {
     let gone = async {
         while node.has_process().unwrap_or(false) {
             poll::pause().await;
@@ -382,22 +406,22 @@ async fn answering(node: Node, probe: Probe, limit: Duration) -> Result<Waited, 
     };
     let answer = tokio::select! { biased;
         answer = probe.until_ready(&node, limit) => answer,
-        () = gone => return Ok(Waited::Ended(node)),
+        () = gone => return Ok(WaitOutcome::Ended(node)),
     };
     match answer {
         Ok(_) => {
-            node.note_was_ready()?;
-            Ok(Waited::Ready(node, None))
+            node.mark_was_ready()?;
+            Ok(WaitOutcome::Ready(node, None))
         }
         Err(reason) => {
             let log = node.log();
             let last_lines = last_lines(&log, 0);
-            Err(StartError::Silent { node: node.id, reason, limit, last_lines, log })
+            Err(StartError::Timeout { node: node.id, reason, limit, last_lines, log })
         }
     }
 }
 
-/// The last lines of a log from this offset on. A log that cannot be read has none.
+/// Returns the last lines of a log after offset `from`, or no lines if it cannot be read.
 pub(crate) fn last_lines(log: &Path, from: u64) -> Vec<String> {
     let read = || -> io::Result<String> {
         let mut file = fs::File::open(log)?;
@@ -413,32 +437,32 @@ pub(crate) fn last_lines(log: &Path, from: u64) -> Vec<String> {
     lines[first..].iter().map(|line| (*line).to_owned()).collect()
 }
 
-fn ended(status: ExitStatus) -> String {
+fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
-        (Some(code), _) => format!("ended with exit status {code}"),
-        (None, Some(signal)) => format!("was ended by signal {signal}"),
-        (None, None) => format!("ended: {status}"),
+        (Some(code), _) => format!("exited with status {code}"),
+        (None, Some(signal)) => format!("was killed by signal {signal}"),
+        (None, None) => format!("exited: {status}"),
     }
 }
 
-fn are(nodes: &[NodeId]) -> String {
+fn nodes_with_verb(nodes: &[NodeId]) -> String {
     let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     format!("{} {}", names.join(", "), if names.len() == 1 { "is" } else { "are" })
 }
 
-/// The first file that a program does not expect from whoever starts it.
+/// The first file descriptor after the standard streams.
 const AFTER_STDERR: i32 = 3;
 
-/// The exit code of a node that the ring has let go.
+/// The exit code of a node that was removed from the ring.
 const REMOVED: i32 = 12;
 
-/// Without it a node cannot be broken on purpose.
+/// The server flag that enables fault injection.
 const ALLOW_FAULTS: &str = "--allow-faults";
 
-/// How long nodes that answer may take to find each other. Only a courtesy to the next command: past it we go on.
-const HEARD_LIMIT: Duration = Duration::from_secs(3);
+/// Time allowed for ready nodes to connect to each other. Exceeding it is not an error.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Enough to see what went wrong, little enough to be read.
+/// The number of log lines included in an error.
 const LAST_LINES_MAX: usize = 10;
 
 const LAST_BYTES_MAX: u64 = 16 << 10;

@@ -1,7 +1,7 @@
-//! How a testnet is: what the system says of each process, and what each node says of itself.
+//! Collects the status of a testnet from the operating system and from the nodes.
 //!
-//! [`look`] looks once, a [`Lookout`] again and again: it keeps its connections. What a [`Look`] amounts to, who hears
-//! whom and whether all is well, is told in `health`.
+//! [`snapshot`] queries once. A [`TestnetMonitor`] keeps its connections for repeated queries. The
+//! `health` module evaluates a [`TestnetSnapshot`].
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,133 +12,136 @@ use tokio::{task::JoinSet, time::timeout};
 
 use crate::{
     files::FileError,
-    home::HomeError,
-    node::Node,
-    pid_file::Condition,
-    probe::{self, Probe},
-    testnet::{OpenError, Testnet},
+    node::TestnetNode,
+    pid_file::ProcessCondition,
+    probe::{self, NodeProbe},
+    state_dir::StateDirError,
+    testnet::{Testnet, TestnetOpenError},
 };
 
-/// How a node is.
+/// The status of one node.
 #[derive(Clone, Debug)]
 pub struct NodeReport {
-    /// Which node.
-    pub node: Node,
-    /// In one word.
-    pub state: State,
-    /// Its process, if it has one.
+    /// The node.
+    pub node: TestnetNode,
+    /// Its overall state.
+    pub state: TestnetNodeState,
+    /// Its process ID, if it has a process.
     pub pid: Option<u32>,
-    /// What it says of itself, if it answers.
+    /// The status that the node reported, if it responded.
     pub status: Option<NodeStatus>,
 }
 
-/// The state of a node in one word.
+/// The overall state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
-    /// It serves.
+pub enum TestnetNodeState {
+    /// It serves requests.
     Ready,
-    /// It runs and does not answer yet, or does not serve yet.
+    /// It is running but does not respond or serve requests yet.
     Starting,
     /// Its process was paused.
     Paused,
-    /// It was never started, or ended as it was told to.
+    /// It was never started, or was stopped cleanly.
     Stopped,
-    /// It was killed, or ended by itself.
+    /// It was killed or exited on its own.
     Dead,
 }
 
-impl State {
-    /// The word for people and JSON.
+impl TestnetNodeState {
+    /// Returns the label used in text and JSON output.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            State::Ready => "ready",
-            State::Starting => "starting",
-            State::Paused => "paused",
-            State::Stopped => "stopped",
-            State::Dead => "dead",
+            TestnetNodeState::Ready => "ready",
+            TestnetNodeState::Starting => "starting",
+            TestnetNodeState::Paused => "paused",
+            TestnetNodeState::Stopped => "stopped",
+            TestnetNodeState::Dead => "dead",
         }
     }
 }
 
-/// What was seen at one moment.
+/// The status of a testnet at one point in time.
 #[derive(Clone, Debug, Default)]
-pub struct Look {
-    /// Every node, in their order.
+pub struct TestnetSnapshot {
+    /// The reports of all nodes, sorted by ID.
     pub reports: Vec<NodeReport>,
-    /// The newest ring that a node has told of; none until one has.
+    /// The newest view reported by any node, if there is one.
     pub view: Option<Arc<View>>,
 }
 
-/// Asks all nodes once, in their order. Takes [`ANSWER_LIMIT`] at most.
+/// Queries all nodes once and returns their reports, sorted by ID. Takes at most
+/// [`STATUS_TIMEOUT`].
 ///
 /// # Errors
 /// A pid file cannot be read.
 pub async fn status(testnet: &Testnet) -> Result<Vec<NodeReport>, FileError> {
-    Lookout::of(testnet.clone()).ask_all(ANSWER_LIMIT).await
+    TestnetMonitor::new(testnet.clone()).query_all(STATUS_TIMEOUT).await
 }
 
-/// Looks at all nodes and the ring once. Takes twice [`ANSWER_LIMIT`] at most.
+/// Queries all nodes and the ring once. Takes at most twice [`STATUS_TIMEOUT`].
 ///
 /// # Errors
-/// As [`Lookout::look`].
-pub async fn look(testnet: &Testnet) -> Result<Look, OpenError> {
-    Lookout::of(testnet.clone()).look(ANSWER_LIMIT).await
+/// See [`TestnetMonitor::snapshot`].
+pub async fn snapshot(testnet: &Testnet) -> Result<TestnetSnapshot, TestnetOpenError> {
+    TestnetMonitor::new(testnet.clone()).snapshot(STATUS_TIMEOUT).await
 }
 
-/// The newest ring that a node of a testnet tells of. Takes twice [`ANSWER_LIMIT`] at most.
+/// Returns the newest view that any node reports. Takes at most twice [`STATUS_TIMEOUT`].
 ///
 /// # Errors
 /// As [`status`].
 pub(crate) async fn ring(testnet: &Testnet) -> Result<Option<Arc<View>>, FileError> {
-    let mut lookout = Lookout::of(testnet.clone());
-    let reports = lookout.ask_all(ANSWER_LIMIT).await?;
-    lookout.learn_the_ring(&reports, ANSWER_LIMIT).await;
-    Ok(lookout.view)
+    let mut monitor = TestnetMonitor::new(testnet.clone());
+    let reports = monitor.query_all(STATUS_TIMEOUT).await?;
+    monitor.refresh_view(&reports, STATUS_TIMEOUT).await;
+    Ok(monitor.view)
 }
 
-/// Somebody who looks at a testnet, perhaps for long.
-pub struct Lookout {
+/// Queries a testnet repeatedly over persistent connections.
+pub struct TestnetMonitor {
     testnet: Testnet,
-    /// None until somebody could be asked: without credentials nobody can have started.
-    probe: Option<Probe>,
-    links: BTreeMap<NodeId, Line>,
+    /// `None` until the probe can be opened. No node can be running without credentials.
+    probe: Option<NodeProbe>,
+    links: BTreeMap<NodeId, NodeConnection>,
     view: Option<Arc<View>>,
 }
 
-/// A connection to the process of a node. A new process has a new one: the old would stay silent.
+/// A connection to one node process. It must be replaced after a restart, when the old one would
+/// hang.
 #[derive(Clone)]
-struct Line {
+struct NodeConnection {
     pid: u32,
     link: Arc<Link>,
 }
 
-impl Lookout {
-    /// One for this testnet.
+impl TestnetMonitor {
+    /// Creates a monitor for the testnet.
     #[must_use]
-    pub fn of(testnet: Testnet) -> Lookout {
-        Lookout { testnet, probe: None, links: BTreeMap::new(), view: None }
+    pub fn new(testnet: Testnet) -> TestnetMonitor {
+        TestnetMonitor { testnet, probe: None, links: BTreeMap::new(), view: None }
     }
 
-    /// The testnet, as it was when it was last looked at.
+    /// Returns the testnet as of the last snapshot.
     #[must_use]
     pub fn testnet(&self) -> &Testnet {
         &self.testnet
     }
 
-    /// Looks at all nodes, whoever they are by now. Who does not answer within `limit` has not answered. Who does not run and
-    /// was let go by the ring is no node any more: that is written down, unless somebody else works on the testnet.
+    /// Reloads the membership and queries all nodes, with `limit` as the timeout. Stopped nodes
+    /// that have left the ring are omitted, and their removal is saved unless another command holds
+    /// the lock.
     ///
     /// # Errors
-    /// The testnet was removed, or what is written down of it cannot be read.
-    pub async fn look(&mut self, limit: Duration) -> Result<Look, OpenError> {
+    /// The testnet was removed, or its files cannot be read.
+    pub async fn snapshot(&mut self, limit: Duration) -> Result<TestnetSnapshot, TestnetOpenError> {
         if !self.testnet.exists() {
             let name = self.testnet.name().to_owned();
-            return Err(HomeError::Removed { name }.into());
+            return Err(StateDirError::Removed { name }.into());
         }
         self.testnet.reload()?;
-        let mut reports = self.ask_all(limit).await?;
-        self.learn_the_ring(&reports, limit).await;
+        let mut reports = self.query_all(limit).await?;
+        self.refresh_view(&reports, limit).await;
         let gone = gone(&reports, self.view.as_deref());
         reports.retain(|report| !gone.contains(&report.node.id));
         if !gone.is_empty()
@@ -147,31 +150,32 @@ impl Lookout {
             self.testnet.reload()?;
             gone.into_iter().try_for_each(|node| self.testnet.shrink(node))?;
         }
-        Ok(Look { reports, view: self.view.clone() })
+        Ok(TestnetSnapshot { reports, view: self.view.clone() })
     }
 
-    async fn ask_all(&mut self, limit: Duration) -> Result<Vec<NodeReport>, FileError> {
-        let probe = self.probe.take().or_else(|| Probe::open(&self.testnet).ok());
-        let mut looks = JoinSet::new();
+    async fn query_all(&mut self, limit: Duration) -> Result<Vec<NodeReport>, FileError> {
+        let probe = self.probe.take().or_else(|| NodeProbe::open(&self.testnet).ok());
+        let mut queries = JoinSet::new();
         for node in self.testnet.nodes() {
-            let line = self.links.remove(&node.id);
-            looks.spawn(report(node, probe.clone(), line, limit));
+            let connection = self.links.remove(&node.id);
+            queries.spawn(report(node, probe.clone(), connection, limit));
         }
         let mut reports = Vec::new();
-        while let Some(seen) = looks.join_next().await {
-            let (report, line) = seen.expect("looking does not panic")?;
-            self.links.extend(line.map(|line| (report.node.id, line)));
+        while let Some(joined) = queries.join_next().await {
+            let (report, connection) = joined.expect("the status query does not panic")?;
+            self.links.extend(connection.map(|connection| (report.node.id, connection)));
             reports.push(report);
         }
         reports.sort_by_key(|report| report.node.id);
-        // if a node that runs did not answer, its credentials may be newer than ours
-        let all_answer = reports.iter().all(|report| report.state != State::Starting);
-        self.probe = probe.filter(|_| all_answer);
+        // If a running node did not respond, the credentials may have changed, so reopen the probe.
+        let all_responded = reports.iter().all(|report| report.state != TestnetNodeState::Starting);
+        self.probe = probe.filter(|_| all_responded);
         Ok(reports)
     }
 
-    /// Asks whoever knows a newer ring than we.
-    async fn learn_the_ring(&mut self, reports: &[NodeReport], limit: Duration) {
+    /// Fetches the view from the node with the highest epoch, if that is newer than the cached
+    /// view.
+    async fn refresh_view(&mut self, reports: &[NodeReport], limit: Duration) {
         let epoch = |report: &NodeReport| report.status.as_ref().map(|status| status.epoch);
         let newest = reports.iter().max_by_key(|report| epoch(report));
         let Some((newest, their_epoch)) = newest.and_then(|one| Some((one, epoch(one)?))) else {
@@ -179,63 +183,66 @@ impl Lookout {
         };
         let is_newer = |view: &Arc<View>| their_epoch > view.epoch().0;
         if self.view.as_ref().is_none_or(is_newer)
-            && let Some(line) = self.links.get(&newest.node.id)
-            && let Ok(Ok(view)) = timeout(limit, probe::view(&line.link)).await
+            && let Some(connection) = self.links.get(&newest.node.id)
+            && let Ok(Ok(view)) = timeout(limit, probe::view(&connection.link)).await
         {
             self.view = Some(Arc::new(view));
         }
     }
 }
 
-/// Those that do not run and can never run again: the ring has let them go.
+/// Returns the nodes that are not running and have been removed from the ring.
 fn gone(reports: &[NodeReport], view: Option<&View>) -> Vec<NodeId> {
     let is_gone = |report: &&NodeReport| {
-        matches!(report.state, State::Stopped | State::Dead)
+        matches!(report.state, TestnetNodeState::Stopped | TestnetNodeState::Dead)
             && view.is_some_and(|view| view.removed_since(report.node.id).is_some())
     };
     reports.iter().filter(is_gone).map(|report| report.node.id).collect()
 }
 
 async fn report(
-    node: Node,
-    probe: Option<Probe>,
-    line: Option<Line>,
+    node: TestnetNode,
+    probe: Option<NodeProbe>,
+    connection: Option<NodeConnection>,
     limit: Duration,
-) -> Result<(NodeReport, Option<Line>), FileError> {
+) -> Result<(NodeReport, Option<NodeConnection>), FileError> {
     let (state, pid) = match node.condition()? {
-        Condition::Stopped => (State::Stopped, None),
-        Condition::Dead => (State::Dead, None),
-        Condition::Paused(process) => (State::Paused, Some(process.pid)),
-        Condition::Running(process) => (State::Starting, Some(process.pid)),
+        ProcessCondition::Stopped => (TestnetNodeState::Stopped, None),
+        ProcessCondition::Dead => (TestnetNodeState::Dead, None),
+        ProcessCondition::Paused(process) => (TestnetNodeState::Paused, Some(process.pid)),
+        ProcessCondition::Running(process) => (TestnetNodeState::Starting, Some(process.pid)),
     };
-    let asked = match (state, pid, probe) {
-        (State::Starting, Some(pid), Some(probe)) => {
-            timeout(limit, ask(&node, pid, &probe, line)).await.ok().flatten()
+    let response = match (state, pid, probe) {
+        (TestnetNodeState::Starting, Some(pid), Some(probe)) => {
+            timeout(limit, query_node(&node, pid, &probe, connection)).await.ok().flatten()
         }
         _ => None,
     };
-    let (status, line) = asked.unzip();
-    let serves = |status: &NodeStatus| status.rising.is_empty();
-    let state = if status.as_ref().is_some_and(serves) { State::Ready } else { state };
-    Ok((NodeReport { node, state, pid, status }, line))
+    let (status, connection) = response.unzip();
+    let is_ready = |status: &NodeStatus| status.starting_reason.is_empty();
+    let state = if status.as_ref().is_some_and(is_ready) { TestnetNodeState::Ready } else { state };
+    Ok((NodeReport { node, state, pid, status }, connection))
 }
 
-/// Asks over the connection there is; over a new one, if it is of another process or broken.
-async fn ask(
-    node: &Node,
+/// Queries a node's status. Reconnects if the connection is broken or belongs to an earlier
+/// process.
+async fn query_node(
+    node: &TestnetNode,
     pid: u32,
-    probe: &Probe,
-    line: Option<Line>,
-) -> Option<(NodeStatus, Line)> {
-    if let Some(line) = line.filter(|line| line.pid == pid && line.link.is_open())
-        && let Ok(status) = probe::status(&line.link).await
+    probe: &NodeProbe,
+    connection: Option<NodeConnection>,
+) -> Option<(NodeStatus, NodeConnection)> {
+    if let Some(connection) =
+        connection.filter(|connection| connection.pid == pid && connection.link.is_open())
+        && let Ok(status) = probe::status(&connection.link).await
     {
-        return Some((status, line));
+        return Some((status, connection));
     }
     let link = Arc::new(probe.dial(node).await.ok()?);
     let status = probe::status(&link).await.ok()?;
-    Some((status, Line { pid, link }))
+    Some((status, NodeConnection { pid, link }))
 }
 
-/// A ready node on the same machine answers in some milliseconds; a busy machine needs longer.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// Timeout of a status request. A local node usually responds within milliseconds, but the machine
+/// may be busy.
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

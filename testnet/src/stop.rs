@@ -1,4 +1,4 @@
-//! Ending nodes, politely and otherwise; pausing them and letting them go on; taking their disks away.
+//! Stops, kills, pauses, resumes and wipes nodes.
 
 use std::time::Duration;
 
@@ -6,31 +6,31 @@ use rustix::process::Signal;
 use tokio::task::JoinSet;
 
 use crate::{
-    event::{Event, Hear},
+    event::{EventSink, TestnetEvent},
     files::FileError,
-    node::Node,
-    pid_file::{Condition, Ending, KILL_LIMIT},
+    node::TestnetNode,
+    pid_file::{KILL_TIMEOUT, ProcessCondition, StopOutcome},
     start::{self, Launcher, StartError},
     testnet::Testnet,
 };
 
-/// A way in which nodes do not serve, from which they come back.
+/// A temporary process-level failure of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outage {
-    /// Ended with SIGKILL, as by a power cut.
+    /// Killed with SIGKILL.
     Kill,
-    /// Ended with SIGTERM.
+    /// Stopped with SIGTERM.
     Stop,
-    /// Killed, and their disks taken away.
+    /// Killed, with its data deleted.
     Wipe,
-    /// Stopped with SIGSTOP where they are: they keep their sockets and say nothing.
+    /// Frozen with SIGSTOP. Its sockets stay open but it does not respond.
     Pause,
 }
 
 impl Outage {
-    /// The word for it.
+    /// Returns the keyword in the fault grammar.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Outage::Kill => "kill",
             Outage::Stop => "stop",
@@ -39,31 +39,32 @@ impl Outage {
         }
     }
 
-    /// Does it to these nodes. For a stop or a wipe the testnet's lock must be held, or one of them may be started meanwhile.
+    /// Applies the outage to the nodes. For a stop or a wipe, the testnet's lock must be held to
+    /// prevent a concurrent start.
     ///
     /// # Errors
     /// As [`stop`], and files that cannot be removed.
     pub async fn begin(
         self,
-        nodes: &[Node],
+        nodes: &[TestnetNode],
         launcher: &Launcher,
-        hear: Hear<'_>,
+        on_event: EventSink<'_>,
     ) -> Result<(), FileError> {
         match self {
-            Outage::Kill => kill(nodes, hear).await?,
-            Outage::Stop => stop(nodes.to_vec(), launcher.stop_limit, hear).await?,
+            Outage::Kill => kill(nodes, on_event).await?,
+            Outage::Stop => stop(nodes.to_vec(), launcher.stop_limit, on_event).await?,
             Outage::Wipe => {
-                kill_running(nodes, hear).await?;
+                kill_running(nodes, on_event).await?;
                 for node in nodes {
                     node.wipe()?;
-                    hear(Event::Wiped { node: node.id });
+                    on_event(TestnetEvent::Wiped { node: node.id });
                 }
             }
             Outage::Pause => {
                 for node in nodes {
-                    hear(match node.signal(Signal::STOP)? {
-                        true => Event::Paused { node: node.id },
-                        false => Event::NotRunning { node: node.id },
+                    on_event(match node.signal(Signal::STOP)? {
+                        true => TestnetEvent::Paused { node: node.id },
+                        false => TestnetEvent::NotRunning { node: node.id },
                     });
                 }
             }
@@ -71,29 +72,35 @@ impl Outage {
         Ok(())
     }
 
-    /// Lets these nodes go on, or starts their processes and waits for none: how a node comes back is what somebody wants to
-    /// see. The testnet's lock must be held.
+    /// Resumes or spawns the nodes. Does not wait for them, so that the caller can observe their
+    /// recovery. The testnet's lock must be held.
     ///
     /// # Errors
-    /// A process cannot be started or signalled, or a file not be read.
+    /// A process cannot be started or signaled, or a file cannot be read.
     pub fn end(
         self,
         testnet: &Testnet,
         launcher: &Launcher,
-        nodes: &[Node],
+        nodes: &[TestnetNode],
     ) -> Result<(), StartError> {
         match self {
-            Outage::Kill | Outage::Stop | Outage::Wipe => start::begin(testnet, launcher, nodes),
+            Outage::Kill | Outage::Stop | Outage::Wipe => {
+                start::spawn_missing(testnet, launcher, nodes)
+            }
             Outage::Pause => Ok(resume(nodes, &mut |_| {})?),
         }
     }
 }
 
-/// Asks these nodes to end and kills whoever takes longer than `limit`.
+/// Sends SIGTERM to the nodes and kills those that have not exited within `limit`.
 ///
 /// # Errors
-/// A process cannot be signalled, or a pid file not be read.
-pub async fn stop(nodes: Vec<Node>, limit: Duration, hear: Hear<'_>) -> Result<(), FileError> {
+/// A process cannot be signaled, or a PID file cannot be read.
+pub async fn stop(
+    nodes: Vec<TestnetNode>,
+    limit: Duration,
+    on_event: EventSink<'_>,
+) -> Result<(), FileError> {
     let mut stops = JoinSet::new();
     for node in nodes {
         stops.spawn(stop_one(node, limit));
@@ -101,84 +108,86 @@ pub async fn stop(nodes: Vec<Node>, limit: Duration, hear: Hear<'_>) -> Result<(
     let mut first_error = Ok(());
     while let Some(stop) = stops.join_next().await {
         match stop.expect("stopping does not panic") {
-            Ok(event) => hear(event),
-            // the others shall end all the same
+            Ok(event) => on_event(event),
+            // Continue to stop the other nodes.
             Err(error) => first_error = first_error.and(Err(error)),
         }
     }
     first_error
 }
 
-/// Asks these nodes to end. Who has ended by itself is gone already, and that is no news.
+/// Like [`stop`], but emits no event for nodes that are not running.
 pub(crate) async fn stop_rest(
-    nodes: Vec<Node>,
+    nodes: Vec<TestnetNode>,
     limit: Duration,
-    hear: Hear<'_>,
+    on_event: EventSink<'_>,
 ) -> Result<(), FileError> {
-    let mut hear_of_others = |event| match event {
-        Event::NotRunning { .. } => {}
-        event => hear(event),
+    let mut filtered = |event| match event {
+        TestnetEvent::NotRunning { .. } => {}
+        event => on_event(event),
     };
-    stop(nodes, limit, &mut hear_of_others).await
+    stop(nodes, limit, &mut filtered).await
 }
 
-async fn stop_one(node: Node, limit: Duration) -> Result<Event, FileError> {
-    Ok(match node.process().end(limit).await? {
-        Ending::NotRunning => Event::NotRunning { node: node.id },
-        Ending::Ended(after) => Event::Stopped { node: node.id, after },
-        Ending::Killed => Event::KilledAfterStop { node: node.id, after: limit },
+async fn stop_one(node: TestnetNode, limit: Duration) -> Result<TestnetEvent, FileError> {
+    Ok(match node.process().terminate(limit).await? {
+        StopOutcome::NotRunning => TestnetEvent::NotRunning { node: node.id },
+        StopOutcome::Ended(after) => TestnetEvent::Stopped { node: node.id, after },
+        StopOutcome::Killed => TestnetEvent::KilledAfterStop { node: node.id, after: limit },
     })
 }
 
-/// Kills these nodes at once, as a power cut would (the system keeps what they have written).
+/// Sends SIGKILL to the nodes. Unlike a power failure, this preserves writes in the page cache.
 ///
 /// # Errors
 /// As [`stop`].
-pub async fn kill(nodes: &[Node], hear: Hear<'_>) -> Result<(), FileError> {
+pub async fn kill(nodes: &[TestnetNode], on_event: EventSink<'_>) -> Result<(), FileError> {
     let mut killed = Vec::new();
     for node in nodes {
         if node.signal(Signal::KILL)? {
             killed.push(node);
         } else {
-            hear(Event::NotRunning { node: node.id });
+            on_event(TestnetEvent::NotRunning { node: node.id });
         }
     }
-    // the pid file stays: it tells a killed node from one that was stopped
+    // Keep the PID file, which distinguishes a killed node from a stopped one.
     for node in killed {
-        node.process().ended(KILL_LIMIT).await?;
-        hear(Event::Killed { node: node.id });
+        node.process().wait_for_exit(KILL_TIMEOUT).await?;
+        on_event(TestnetEvent::Killed { node: node.id });
     }
     Ok(())
 }
 
-/// Kills those of these nodes that run or are paused; who does not run is no news.
+/// Like [`kill`], but emits no event for nodes that are not running.
 ///
 /// # Errors
 /// As [`stop`].
-pub async fn kill_running(nodes: &[Node], hear: Hear<'_>) -> Result<(), FileError> {
+pub async fn kill_running(nodes: &[TestnetNode], on_event: EventSink<'_>) -> Result<(), FileError> {
     let mut running = Vec::new();
     for node in nodes {
         if node.has_process()? {
             running.push(node.clone());
         }
     }
-    kill(&running, hear).await
+    kill(&running, on_event).await
 }
 
-/// Lets paused nodes go on.
+/// Resumes paused nodes.
 ///
 /// # Errors
 /// As [`stop`].
-pub fn resume(nodes: &[Node], hear: Hear<'_>) -> Result<(), FileError> {
+pub fn resume(nodes: &[TestnetNode], on_event: EventSink<'_>) -> Result<(), FileError> {
     for node in nodes {
         let event = match node.condition()? {
-            Condition::Paused(_) if node.signal(Signal::CONT)? => Event::Resumed { node: node.id },
-            Condition::Running(_) => Event::NotPaused { node: node.id },
-            Condition::Paused(_) | Condition::Stopped | Condition::Dead => {
-                Event::NotRunning { node: node.id }
+            ProcessCondition::Paused(_) if node.signal(Signal::CONT)? => {
+                TestnetEvent::Resumed { node: node.id }
+            }
+            ProcessCondition::Running(_) => TestnetEvent::NotPaused { node: node.id },
+            ProcessCondition::Paused(_) | ProcessCondition::Stopped | ProcessCondition::Dead => {
+                TestnetEvent::NotRunning { node: node.id }
             }
         };
-        hear(event);
+        on_event(event);
     }
     Ok(())
 }

@@ -1,14 +1,14 @@
-//! A testnet: a folder with all there is to a cluster on this machine.
+//! A testnet: a directory that holds all files of a local cluster.
 //!
 //! ```text
 //! dev/
-//! ├── testnet.toml                        what was asked, for good
-//! ├── grown.toml                          who came and went since
-//! ├── view.json, cluster.secret           written once, kept for the cluster's life
-//! ├── ca.pem, ca.key, user.pem, user.key  issued anew at each `up`
-//! ├── profile.toml                        what a client needs
-//! ├── lock                                held while somebody starts or stops nodes
-//! ├── http-tokens.toml, http/             see `door`
+//! ├── testnet.toml                        the creation settings
+//! ├── grown.toml                          nodes added and removed since
+//! ├── view.json, cluster.secret           written once
+//! ├── ca.pem, ca.key, user.pem, user.key  the CA, and the user's certificate (reissued by `up`)
+//! ├── profile.toml                        the client profile
+//! ├── lock                                held while a command starts or stops nodes
+//! ├── http-tokens.toml, http/             see `gateway`
 //! └── n1/ n2/ …                           see `node`
 //! ```
 
@@ -25,31 +25,31 @@ use atoll_transport::issued::REGISTER;
 
 use crate::{
     files::{self, FileError},
-    grown::{Added, Grown},
-    home::{Home, HomeError, PROFILE},
-    node::Node,
+    membership::{AddedNode, MembershipChanges},
+    node::TestnetNode,
     poll,
-    spec::{Spec, SpecError},
+    spec::{SpecError, TestnetSpec},
+    state_dir::{PROFILE, StateDir, StateDirError},
 };
 
-/// A testnet that exists.
+/// An existing testnet.
 #[derive(Clone, Debug)]
 pub struct Testnet {
-    folder: PathBuf,
-    asked: Spec,
-    grown: Grown,
+    dir: PathBuf,
+    spec: TestnetSpec,
+    changes: MembershipChanges,
 }
 
-/// Why a testnet cannot be opened.
+/// An error from opening or locking a testnet.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// There is none of that name.
+pub enum TestnetOpenError {
+    /// No testnet has this name.
     #[error(transparent)]
-    Home(#[from] HomeError),
-    /// What is written down cannot be used.
+    StateDir(#[from] StateDirError),
+    /// Its settings cannot be used.
     #[error(transparent)]
     Spec(#[from] SpecError),
-    /// Its folder cannot be used.
+    /// Its directory cannot be accessed.
     #[error(transparent)]
     File(#[from] FileError),
     /// No such node.
@@ -57,73 +57,73 @@ pub enum OpenError {
     NoNode {
         /// The testnet.
         testnet: String,
-        /// What was asked for.
+        /// The requested node.
         node: NodeId,
-        /// Those it has.
+        /// The existing nodes.
         nodes: String,
     },
-    /// Somebody else starts or stops nodes of it.
-    #[error("another command is starting or stopping nodes of this testnet ({})", folder.display())]
+    /// Another command holds the lock.
+    #[error("another command is starting or stopping nodes of this testnet ({})", dir.display())]
     Busy {
-        /// Its folder.
-        folder: PathBuf,
+        /// The testnet's directory.
+        dir: PathBuf,
     },
 }
 
 impl Testnet {
-    /// The testnet of that name, or the one started last.
+    /// Opens the named testnet, or the most recently started one.
     ///
     /// # Errors
-    /// See [`OpenError`].
-    pub fn open(home: &Home, name: Option<&str>) -> Result<Testnet, OpenError> {
-        let name = home.pick(name)?;
-        let folder = canonical(&home.entry(&name)?)?;
-        let asked = Spec::load(&folder)?.ok_or(HomeError::NoneKnown)?;
-        let grown = Grown::load(&folder)?;
-        Ok(Testnet { folder, asked, grown })
+    /// See [`TestnetOpenError`].
+    pub fn open(state_dir: &StateDir, name: Option<&str>) -> Result<Testnet, TestnetOpenError> {
+        let name = state_dir.pick(name)?;
+        let dir = canonical(&state_dir.entry(&name)?)?;
+        let spec = TestnetSpec::load(&dir)?.ok_or(StateDirError::NoTestnets)?;
+        let changes = MembershipChanges::load(&dir)?;
+        Ok(Testnet { dir, spec, changes })
     }
 
-    /// One that nobody has joined or left.
-    pub(crate) fn new(folder: PathBuf, asked: Spec) -> Testnet {
-        Testnet { folder, asked, grown: Grown::default() }
+    /// Creates a testnet without membership changes.
+    pub(crate) fn new(dir: PathBuf, spec: TestnetSpec) -> Testnet {
+        Testnet { dir, spec, changes: MembershipChanges::default() }
     }
 
-    /// Looks again who came and went: another command may have held the lock before us.
-    pub(crate) fn reload(&mut self) -> Result<(), OpenError> {
-        self.grown = Grown::load(&self.folder)?;
+    /// Reloads the membership changes, which another command may have updated.
+    pub(crate) fn reload(&mut self) -> Result<(), TestnetOpenError> {
+        self.changes = MembershipChanges::load(&self.dir)?;
         Ok(())
     }
 
-    /// A node is about to be registered.
-    pub(crate) fn begin_adding(&mut self, adding: Added) -> Result<(), OpenError> {
-        self.grown.adding = Some(adding);
-        Ok(self.grown.save(&self.folder)?)
+    /// Records that a node is about to be registered.
+    pub(crate) fn begin_adding(&mut self, adding: AddedNode) -> Result<(), TestnetOpenError> {
+        self.changes.adding = Some(adding);
+        Ok(self.changes.save(&self.dir)?)
     }
 
-    /// A node has come, if it had not yet.
-    pub(crate) fn grow(&mut self, added: Added) -> Result<(), OpenError> {
-        if !self.grown.was_added(added.node) {
-            self.grown.added.push(added);
+    /// Records an added node. Idempotent.
+    pub(crate) fn grow(&mut self, added: AddedNode) -> Result<(), TestnetOpenError> {
+        if !self.changes.was_added(added.node) {
+            self.changes.added.push(added);
         }
-        Ok(self.grown.save(&self.folder)?)
+        Ok(self.changes.save(&self.dir)?)
     }
 
-    /// Nobody is being added any more.
-    pub(crate) fn end_adding(&mut self) -> Result<(), OpenError> {
-        self.grown.adding = None;
-        Ok(self.grown.save(&self.folder)?)
+    /// Records that the pending addition is complete.
+    pub(crate) fn end_adding(&mut self) -> Result<(), TestnetOpenError> {
+        self.changes.adding = None;
+        Ok(self.changes.save(&self.dir)?)
     }
 
-    /// A node has gone.
-    pub(crate) fn shrink(&mut self, node: NodeId) -> Result<(), OpenError> {
-        self.grown.gone.insert(node);
-        Ok(self.grown.save(&self.folder)?)
+    /// Records a removed node.
+    pub(crate) fn shrink(&mut self, node: NodeId) -> Result<(), TestnetOpenError> {
+        self.changes.gone.insert(node);
+        Ok(self.changes.save(&self.dir)?)
     }
 
-    /// From now on its nodes may be broken on purpose.
+    /// Enables fault injection from the next start of each node.
     pub(crate) fn allow_faults(&mut self) -> Result<(), FileError> {
-        self.asked.allow_faults = true;
-        self.asked.save(&self.folder)
+        self.spec.allow_faults = true;
+        self.spec.save(&self.dir)
     }
 
     /// Sets what the nodes do after their next start if a replica is unreachable.
@@ -131,60 +131,60 @@ impl Testnet {
         &mut self,
         mode: atoll_node::UnverifiedStart,
     ) -> Result<(), FileError> {
-        self.asked.unverified_start = Some(mode);
-        self.asked.save(&self.folder)
+        self.spec.unverified_start = Some(mode);
+        self.spec.save(&self.dir)
     }
 
-    /// Who came and went since it was made.
+    /// Returns the nodes added and removed since creation.
     #[must_use]
-    pub fn grown(&self) -> &Grown {
-        &self.grown
+    pub fn membership_changes(&self) -> &MembershipChanges {
+        &self.changes
     }
 
-    /// Its name.
+    /// Returns the name.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.asked.name
+        &self.spec.name
     }
 
-    /// Its folder, without links.
+    /// Returns the canonical path of the directory.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
-    /// What it was made with.
+    /// Returns the saved settings.
     #[must_use]
-    pub fn spec(&self) -> &Spec {
-        &self.asked
+    pub fn spec(&self) -> &TestnetSpec {
+        &self.spec
     }
 
-    /// What a client needs.
+    /// Returns the path of the client profile.
     #[must_use]
     pub fn profile(&self) -> PathBuf {
-        self.folder.join(PROFILE)
+        self.dir.join(PROFILE)
     }
 
-    /// All its nodes.
+    /// Returns the current nodes.
     #[must_use]
-    pub fn nodes(&self) -> Vec<Node> {
-        let mut nodes = self.everybody();
-        nodes.retain(|node| !self.grown.gone.contains(&node.id));
+    pub fn nodes(&self) -> Vec<TestnetNode> {
+        let mut nodes = self.all_nodes();
+        nodes.retain(|node| !self.changes.gone.contains(&node.id));
         nodes
     }
 
-    /// Its nodes, and those that are gone.
+    /// Returns the current and the removed nodes.
     #[must_use]
-    pub fn everybody(&self) -> Vec<Node> {
-        let members = self.grown.everybody(&self.asked).into_iter();
-        members.map(|member| Node::new(&self.folder, member)).collect()
+    pub fn all_nodes(&self) -> Vec<TestnetNode> {
+        let members = self.changes.all_members(&self.spec).into_iter();
+        members.map(|member| TestnetNode::new(&self.dir, member)).collect()
     }
 
-    /// Whether one of its nodes runs, or is paused.
+    /// Returns true if any node is running or paused.
     ///
     /// # Errors
     /// A pid file cannot be read.
-    pub fn runs(&self) -> Result<bool, FileError> {
+    pub fn is_running(&self) -> Result<bool, FileError> {
         for node in self.nodes() {
             if node.has_process()? {
                 return Ok(true);
@@ -193,22 +193,23 @@ impl Testnet {
         Ok(false)
     }
 
-    /// These nodes, each once, in this order; all if none is named.
+    /// Returns the given nodes in order, without duplicates. An empty list selects all nodes.
     ///
     /// # Errors
-    /// [`OpenError::NoNode`].
-    pub fn select(&self, ids: &[NodeId]) -> Result<Vec<Node>, OpenError> {
+    /// [`TestnetOpenError::NoNode`].
+    pub fn select(&self, ids: &[NodeId]) -> Result<Vec<TestnetNode>, TestnetOpenError> {
         let all = self.nodes();
         if ids.is_empty() {
             return Ok(all);
         }
-        let mut selected: Vec<Node> = Vec::new();
+        let mut selected: Vec<TestnetNode> = Vec::new();
         for id in ids {
-            let node = all.iter().find(|node| node.id == *id).ok_or_else(|| OpenError::NoNode {
-                testnet: self.name().to_owned(),
-                node: *id,
-                nodes: names(&all),
-            })?;
+            let node =
+                all.iter().find(|node| node.id == *id).ok_or_else(|| TestnetOpenError::NoNode {
+                    testnet: self.name().to_owned(),
+                    node: *id,
+                    nodes: names(&all),
+                })?;
             if !selected.iter().any(|other| other.id == *id) {
                 selected.push(node.clone());
             }
@@ -216,42 +217,46 @@ impl Testnet {
         Ok(selected)
     }
 
-    /// Whether it is still there: somebody may have removed it.
+    /// Returns true unless the testnet has been removed.
     #[must_use]
     pub fn exists(&self) -> bool {
-        self.folder.join(crate::spec::FILE).is_file()
+        self.dir.join(crate::spec::FILE).is_file()
     }
 
-    /// Waits for the right to start and stop its nodes.
+    /// Acquires the lock for starting and stopping nodes.
     ///
     /// # Errors
-    /// [`OpenError::Busy`] if somebody else keeps it for longer than `limit`.
-    pub async fn lock(&self, limit: Duration) -> Result<Lock, OpenError> {
-        Lock::take(&self.folder, limit).await
+    /// [`TestnetOpenError::Busy`] if another command holds it for longer than `limit`.
+    pub async fn lock(&self, limit: Duration) -> Result<TestnetLock, TestnetOpenError> {
+        TestnetLock::acquire(&self.dir, limit).await
     }
 
-    /// Removes it with all its data. Its nodes must have ended and its lock must be held.
+    /// Deletes the testnet and all its data. Its nodes must be stopped.
     ///
     /// # Errors
-    /// [`OpenError::File`].
-    pub(crate) fn remove(&self, home: &Home, _held: Lock) -> Result<(), OpenError> {
-        let entry = home.entry(self.name())?;
-        for node in self.everybody() {
-            files::remove(node.folder())?;
+    /// [`TestnetOpenError::File`].
+    pub(crate) fn remove(
+        &self,
+        state_dir: &StateDir,
+        _lock: TestnetLock,
+    ) -> Result<(), TestnetOpenError> {
+        let entry = state_dir.entry(self.name())?;
+        for node in self.all_nodes() {
+            files::remove(node.dir())?;
         }
-        for file in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
+        for file in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             if RECORD_PREFIXES.iter().any(|it| file.file_name().to_string_lossy().starts_with(it)) {
                 files::remove(&file.path())?;
             }
         }
-        // what says that it exists goes last
+        // The spec marks the testnet as existing, so it is deleted last.
         for file in FILES {
-            files::remove(&self.folder.join(file))?;
+            files::remove(&self.dir.join(file))?;
         }
         if entry.is_symlink() {
             files::remove(&entry)?;
-            // whatever else lies in a folder that the user has chosen is not ours to remove
-            let _ = fs::remove_dir(&self.folder);
+            // Keep unrelated files in a directory that the user chose.
+            let _ = fs::remove_dir(&self.dir);
         } else {
             files::remove(&entry)?;
         }
@@ -259,13 +264,13 @@ impl Testnet {
     }
 }
 
-/// Files that `cluster revoke`, `ungrant` and `restore` leave in the folder, by their prefixes.
+/// Prefixes of the files that `cluster revoke`, `ungrant` and `restore` leave in the directory.
 const RECORD_PREFIXES: [&str; 2] = ["removed-access-", "revision-floor-"];
 
-/// Everything else in the folder beside the nodes.
+/// The other files of a testnet, apart from the node directories.
 const FILES: [&str; 13] = [
-    crate::door::FOLDER,
-    atoll_gateway::tokens::FILE,
+    crate::gateway::DIR,
+    atoll_gateway::tokens::TOKEN_FILE_NAME,
     PROFILE,
     "ca.key",
     "user.key",
@@ -275,83 +280,85 @@ const FILES: [&str; 13] = [
     REGISTER,
     "view.json",
     LOCK,
-    crate::grown::FILE,
+    crate::membership::FILE,
     crate::spec::FILE,
 ];
 
-/// The right to start and stop nodes of a testnet, until it is dropped or the process ends.
+/// The lock for starting and stopping nodes. Released on drop or when the process exits.
 #[derive(Debug)]
-pub struct Lock {
+pub struct TestnetLock {
     file: File,
 }
 
-/// Lets go in so many words. To close the file is not enough while somebody starts another process: until that one runs its own
-/// program it holds all our files too, and the lock with them.
-impl Drop for Lock {
+/// Unlocks explicitly. Closing the file is not enough during a concurrent spawn, because the child
+/// shares the file descriptor and its lock until it calls `exec`.
+impl Drop for TestnetLock {
     fn drop(&mut self) {
-        let _ = self.file.unlock(); // then it ends with the last of those who hold the file
+        let _ = self.file.unlock(); // on failure, closing the last descriptor releases it
     }
 }
 
-impl Lock {
-    pub(crate) async fn take(folder: &Path, limit: Duration) -> Result<Lock, OpenError> {
-        let path = folder.join(LOCK);
-        let attempt = || match Lock::attempt(&path) {
+impl TestnetLock {
+    pub(crate) async fn acquire(
+        dir: &Path,
+        limit: Duration,
+    ) -> Result<TestnetLock, TestnetOpenError> {
+        let path = dir.join(LOCK);
+        let attempt = || match TestnetLock::attempt(&path) {
             Ok(None) => None,
             Ok(Some(lock)) => Some(Ok(lock)),
-            Err(error) => Some(Err(FileError::of("lock", &path)(error))),
+            Err(error) => Some(Err(FileError::context("lock", &path)(error))),
         };
         match poll::until(limit, attempt).await {
             Some(taken) => Ok(taken?),
-            None => Err(OpenError::Busy { folder: folder.to_owned() }),
+            None => Err(TestnetOpenError::Busy { dir: dir.to_owned() }),
         }
     }
 
-    fn attempt(path: &Path) -> io::Result<Option<Lock>> {
+    fn attempt(path: &Path) -> io::Result<Option<TestnetLock>> {
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => return Ok(None),
             Err(fs::TryLockError::Error(error)) => return Err(error),
         }
-        // who held it before us may have removed the testnet and the file with it
+        // The previous holder may have removed the testnet, including this file.
         let held = file.metadata()?;
-        let there =
+        let is_same_file =
             fs::metadata(path).is_ok_and(|now| (now.dev(), now.ino()) == (held.dev(), held.ino()));
-        Ok(there.then_some(Lock { file }))
+        Ok(is_same_file.then_some(TestnetLock { file }))
     }
 }
 
-/// What a command that starts or stops nodes holds.
-pub(crate) const LOCK: &str = crate::home::LOCK;
+/// The name of the lock file.
+pub(crate) const LOCK: &str = crate::state_dir::LOCK;
 
-/// `n1 to n5`, or all of them where some are gone.
-fn names(nodes: &[Node]) -> String {
-    let in_a_row = nodes.iter().zip(1..).all(|(node, number)| node.id.0 == number);
-    match (nodes.last(), in_a_row) {
+/// Formats the nodes as `n1 to n5`, or as a list if there are gaps.
+fn names(nodes: &[TestnetNode]) -> String {
+    let is_consecutive = nodes.iter().zip(1..).all(|(node, number)| node.id.0 == number);
+    match (nodes.last(), is_consecutive) {
         (Some(last), true) => format!("n1 to {}", last.id),
         _ => nodes.iter().map(|node| node.id.to_string()).collect::<Vec<_>>().join(", "),
     }
 }
 
-pub(crate) fn canonical(folder: &Path) -> Result<PathBuf, FileError> {
-    fs::canonicalize(folder).map_err(FileError::of("find", folder))
+pub(crate) fn canonical(dir: &Path) -> Result<PathBuf, FileError> {
+    fs::canonicalize(dir).map_err(FileError::context("find", dir))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Of two commands at once one waits, and gives up at its limit; then the next one gets the lock.
     #[tokio::test]
-    async fn one_at_a_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = Lock::take(folder.path(), Duration::ZERO).await.unwrap();
-        let second = Lock::take(folder.path(), Duration::ZERO).await;
-        assert!(matches!(second, Err(OpenError::Busy { .. })));
-        // as a process does that was just forked and has not yet begun its own program
-        let _held = first.file.try_clone().unwrap();
+    async fn lock_is_exclusive_and_released_on_drop() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = TestnetLock::acquire(dir.path(), Duration::ZERO).await.unwrap();
+        let second = TestnetLock::acquire(dir.path(), Duration::ZERO).await;
+        assert!(matches!(second, Err(TestnetOpenError::Busy { .. })));
+        // Simulate a forked child that has not called `exec` yet.
+        let _lock = first.file.try_clone().unwrap();
         drop(first);
-        Lock::take(folder.path(), Duration::ZERO).await.unwrap();
+        TestnetLock::acquire(dir.path(), Duration::ZERO).await.unwrap();
     }
 }

@@ -1,21 +1,22 @@
-//! Everything that can go wrong with the nodes of a testnet, drawn from a seed and carried out on real processes.
+//! Generates random faults from a seed and injects them into the real processes of a testnet.
 //!
-//! [`Plan`] says what happens to whom, when, and for how long: a pure function of the seed. `lists` says what that means for the
-//! faults that nodes are told of. [`FaultRunner`] do it, tell each deed, and
-//! in the end undo all of it. What was acknowledged meanwhile, and whether it is still there, is for others to say: this knows
-//! of no load and of no judge.
+//! A [`TorturePlan`] is a pure function of the seed. `lists` converts the active faults into
+//! per-node fault lists. [`FaultRunner`] executes the plan, reports each action and finally heals
+//! everything. The workload and the history check are not part of this module.
 //!
-//! **What is never done.** The promises bear the loss of one disk at a time, whatever else fails with it. So a disk is taken away
-//! only from a cluster that is well: all nodes up, nothing in doubt, no hint waiting, and every partition compared since the last
-//! time that something was broken (`well`). If that does not come about in time the step is left out, and that is said.
-//! Everything else may happen at any time and to any number of nodes: it costs answers, and no data.
+//! **Limit on data loss.** The guarantees tolerate the loss of one disk at a time, in combination
+//! with any other faults. A disk is therefore wiped only when the cluster is healthy: all nodes are
+//! up, no data is unverified, no hints are pending, and every partition has been compared since the
+//! last fault (see `readiness`). If that is not reached in time, the step is skipped and reported.
+//! All other faults can affect any number of nodes at any time, because they reduce availability
+//! but lose no data.
 
 mod fault_runner;
 mod kind;
 mod lists;
 mod plan;
-mod well;
+mod readiness;
 
-pub use fault_runner::{Ended, FaultRunner, Said, TortureError};
+pub use fault_runner::{FaultEvent, FaultRunner, TortureError, UnexpectedExit};
 pub use kind::FaultKind;
-pub use plan::{Plan, Step};
+pub use plan::{TorturePlan, TortureStep};

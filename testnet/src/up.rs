@@ -1,4 +1,5 @@
-//! `up`: from a wish to a cluster that has stored and returned a value. Or to nothing: what was started is ended again.
+//! `up`: creates or starts a testnet and verifies it with a put and a get. On failure, stops the
+//! nodes that it started.
 
 use std::{
     fs,
@@ -11,209 +12,211 @@ use atoll_ring::ClusterId;
 
 use crate::{
     claim::{ClaimError, claim},
-    credentials::{self, CredentialsError},
-    event::{Event, Hear},
+    credentials::{self, TestnetCredentialsError},
+    event::{EventSink, TestnetEvent},
     files::{self, FileError},
-    grown::{self, Grown},
-    home::{Home, HomeError},
-    node::Node,
+    membership::{self, MembershipChanges},
+    node::TestnetNode,
     ports::{self, NoPorts},
-    smoke_check::{Greeting, greet},
-    spec::{FILE, Spec, SpecError, Wish},
+    smoke_check::{SmokeCheck, run_smoke_check},
+    spec::{FILE, SpecError, SpecOverrides, TestnetSpec},
     start::{Launcher, StartError, check_formats, start_all},
+    state_dir::{StateDir, StateDirError},
     stop,
-    testnet::{Lock, OpenError, Testnet},
+    testnet::{Testnet, TestnetLock, TestnetOpenError},
 };
 
-/// A testnet all of whose nodes are ready.
+/// The result of [`up`]: a testnet whose nodes are all ready.
 #[derive(Debug)]
-pub struct Up {
+pub struct UpResult {
     /// The testnet.
     pub testnet: Testnet,
-    /// All of them ran already.
+    /// True if all nodes were already running.
     pub was_up: bool,
-    /// The first put and get. None if nothing was started, or a testnet that is not new has refused them.
-    pub greeting: Option<Greeting>,
+    /// The test put and get. `None` if no node was started, or if they failed on an existing
+    /// testnet.
+    pub smoke_check: Option<SmokeCheck>,
 }
 
-/// Why there is no testnet. Nothing that was started for it still runs.
+/// An error from [`up`]. All nodes that it started have been stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum UpError {
-    /// The name, or the home.
+    /// The name is invalid, or the state directory cannot be used.
     #[error(transparent)]
-    Home(#[from] HomeError),
-    /// The place.
+    StateDir(#[from] StateDirError),
+    /// The testnet's directory cannot be reserved.
     #[error(transparent)]
     Claim(#[from] ClaimError),
-    /// The wish.
+    /// The settings are invalid or conflict with the saved ones.
     #[error(transparent)]
     Spec(#[from] SpecError),
-    /// Another command works on it, or it cannot be opened.
+    /// The testnet is locked by another command or cannot be opened.
     #[error(transparent)]
-    Open(#[from] OpenError),
-    /// No ports.
+    Open(#[from] TestnetOpenError),
+    /// No block of ports is free.
     #[error(transparent)]
     NoPorts(#[from] NoPorts),
-    /// A port that is written down belongs to somebody else now.
+    /// A saved port is now used by another process.
     #[error(
-        "UDP port {port} of {node} is taken by another program, and the ports of a testnet never move"
+        "UDP port {port} of {node} is in use by another program, and a testnet's ports \
+             cannot be changed"
     )]
     PortTaken {
-        /// Whose port.
+        /// The node.
         node: atoll_ring::NodeId,
-        /// Which one.
+        /// Its port.
         port: u16,
     },
-    /// There are nodes in the folder, and nothing that says what they are.
-    #[error("{} holds the nodes of a testnet, and its {FILE} is missing", folder.display())]
-    Headless {
-        /// The folder.
-        folder: PathBuf,
+    /// The directory contains node data but no spec file.
+    #[error("{} contains the nodes of a testnet, but its {FILE} is missing", dir.display())]
+    MissingSpec {
+        /// The directory.
+        dir: PathBuf,
     },
-    /// Its nodes run, and were told that they may not be broken.
-    #[error("testnet {name} runs, and its nodes were started without --allow-faults")]
+    /// Fault injection was requested, but the nodes are already running without it.
+    #[error("testnet {name} is already running without --allow-faults")]
     RunsWithoutFaults {
         /// The testnet.
         name: String,
     },
-    /// Certificates, configurations.
+    /// The credentials cannot be written.
     #[error(transparent)]
-    Credentials(#[from] CredentialsError),
-    /// A node.
+    Credentials(#[from] TestnetCredentialsError),
+    /// A node did not start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The nodes are ready, and still nothing can be stored.
-    #[error("all nodes are ready, but the first put and get failed: {reason}")]
-    Greeting {
-        /// Why.
+    /// The nodes are ready, but the test put or get failed.
+    #[error("all nodes are ready, but the test put and get failed: {reason}")]
+    SmokeCheck {
+        /// The error.
         reason: String,
     },
-    /// A file.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The user has changed his mind.
+    /// The user interrupted the command.
     #[error("interrupted")]
     Interrupted,
 }
 
-/// Brings a testnet up: makes it if there is none of that name, starts those of its nodes that do not run, waits until
-/// all are ready and greets them. If that fails, or `interrupted` comes first, ends what it has started.
+/// Creates the testnet if necessary, starts the nodes that are not running, waits until all are
+/// ready and runs a smoke check. On failure or interruption, stops the nodes that it started.
 ///
 /// # Errors
 /// See [`UpError`].
 pub async fn up(
-    home: &Home,
+    state_dir: &StateDir,
     launcher: &Launcher,
-    wish: &Wish,
+    overrides: &SpecOverrides,
     interrupted: impl Future<Output = ()>,
-    hear: Hear<'_>,
-) -> Result<Up, UpError> {
-    let (mut testnet, lock, is_new) = find_or_make(home, wish, hear).await?;
+    on_event: EventSink<'_>,
+) -> Result<UpResult, UpError> {
+    let (mut testnet, lock, is_new) = open_or_create(state_dir, overrides, on_event).await?;
     check_formats(&testnet)?;
-    let runs = !is_new && testnet.runs()?;
-    if wish.allow_faults && !testnet.spec().allow_faults {
-        if runs {
-            // those that run have been told otherwise, and would bear nothing
+    let is_running = !is_new && testnet.is_running()?;
+    if overrides.allow_faults && !testnet.spec().allow_faults {
+        if is_running {
+            // Running nodes would not accept faults.
             return Err(UpError::RunsWithoutFaults { name: testnet.name().to_owned() });
         }
         testnet.allow_faults()?;
     }
-    if let Some(mode) = wish.unverified_start {
+    if let Some(mode) = overrides.unverified_start {
         testnet.set_unverified_start(mode)?;
     }
-    if !is_new && !runs {
+    if !is_new && !is_running {
         check_ports(&testnet)?;
         credentials::issue(&testnet)?;
     }
     let mut started = Vec::new();
-    let bring_up = bring_up(home, &mut testnet, launcher, is_new, &mut started, hear);
+    let bring_up = bring_up(state_dir, &mut testnet, launcher, is_new, &mut started, on_event);
     let outcome = tokio::select! { biased;
         () = interrupted => Err(UpError::Interrupted),
         outcome = bring_up => outcome,
     };
     if outcome.is_err() {
-        stop::stop_rest(started, launcher.stop_limit, hear).await?;
+        stop::stop_rest(started, launcher.stop_limit, on_event).await?;
         if is_new {
-            // nobody has heard of it yet, so nobody has data in it; the logs stay
-            testnet.nodes().iter().try_for_each(Node::begin_anew)?;
+            // The testnet was never usable, so it holds no user data. Keep the logs.
+            testnet.nodes().iter().try_for_each(TestnetNode::reset_data)?;
         }
         if matches!(outcome, Err(UpError::Interrupted)) && testnet.spec().ephemeral {
-            testnet.remove(home, lock)?;
+            testnet.remove(state_dir, lock)?;
         }
     }
-    let (was_up, greeting) = outcome?;
-    home.set_current(testnet.name())?;
-    Ok(Up { testnet, was_up, greeting })
+    let (was_up, smoke_check) = outcome?;
+    state_dir.set_current(testnet.name())?;
+    Ok(UpResult { testnet, was_up, smoke_check })
 }
 
-/// The testnet of that name, if the wish does not contradict it; else a new one, with everything but processes.
-async fn find_or_make(
-    home: &Home,
-    wish: &Wish,
-    hear: Hear<'_>,
-) -> Result<(Testnet, Lock, bool), UpError> {
-    let name = wish.name();
+/// Opens and validates the named testnet, or creates its files. The flag is true if it is new.
+async fn open_or_create(
+    state_dir: &StateDir,
+    overrides: &SpecOverrides,
+    on_event: EventSink<'_>,
+) -> Result<(Testnet, TestnetLock, bool), UpError> {
+    let name = overrides.name();
     let cluster = ClusterId(rand::random());
-    if !home.entry(name)?.join(FILE).exists() {
-        // what cannot be shall not leave an empty folder behind
-        wish.settle(cluster)?;
+    if !state_dir.entry(name)?.join(FILE).exists() {
+        // Validate first, so that invalid settings leave no empty directory.
+        overrides.resolve(cluster)?;
     }
-    let folder = claim(home, name, wish.folder.as_deref())?;
-    let lock = Lock::take(&folder, Duration::ZERO).await?;
-    if let Some(asked) = Spec::load(&folder)? {
-        let mut testnet = Testnet::new(folder.clone(), asked);
+    let dir = claim(state_dir, name, overrides.dir.as_deref())?;
+    let lock = TestnetLock::acquire(&dir, Duration::ZERO).await?;
+    if let Some(spec) = TestnetSpec::load(&dir)? {
+        let mut testnet = Testnet::new(dir.clone(), spec);
         testnet.reload()?;
-        if !testnet.spec().ephemeral || testnet.runs()? {
-            testnet.spec().check(wish)?;
-            credentials::found(&testnet)?;
+        if !testnet.spec().ephemeral || testnet.is_running()? {
+            testnet.spec().check(overrides)?;
+            credentials::create_cluster_files(&testnet)?;
             return Ok((testnet, lock, false));
         }
-        // its keeper was killed: what was to be removed then is removed now
-        for node in testnet.everybody() {
-            files::remove(node.folder())?;
+        // The foreground process of this ephemeral testnet was killed, so clean up now.
+        for node in testnet.all_nodes() {
+            files::remove(node.dir())?;
         }
-        remove_founding(&testnet)?;
-    } else if holds_nodes(&folder)? {
-        return Err(UpError::Headless { folder });
+        remove_cluster_files(&testnet)?;
+    } else if holds_nodes(&dir)? {
+        return Err(UpError::MissingSpec { dir });
     }
-    let (mut asked, warnings) = wish.settle(cluster)?;
+    let (mut spec, warnings) = overrides.resolve(cluster)?;
     for warning in warnings {
-        hear(Event::Warning(warning));
+        on_event(TestnetEvent::Warning(warning));
     }
-    let taken = taken_by_others(home, name)?;
-    asked.first_port = ports::first_free(asked.base_port, asked.nodes, &taken, ports::is_unused)?;
-    let testnet = make(Testnet::new(folder, asked), hear)?;
+    let taken = taken_by_others(state_dir, name)?;
+    spec.first_port = ports::first_free(spec.base_port, spec.nodes, &taken, ports::is_unused)?;
+    let testnet = create(Testnet::new(dir, spec), on_event)?;
     Ok((testnet, lock, true))
 }
 
-fn make(testnet: Testnet, hear: Hear<'_>) -> Result<Testnet, UpError> {
-    testnet.spec().save(testnet.folder())?;
-    credentials::found(&testnet)?;
+fn create(testnet: Testnet, on_event: EventSink<'_>) -> Result<Testnet, UpError> {
+    testnet.spec().save(testnet.dir())?;
+    credentials::create_cluster_files(&testnet)?;
     credentials::issue(&testnet)?;
-    hear(Event::Created {
-        folder: testnet.folder().to_owned(),
+    on_event(TestnetEvent::Created {
+        dir: testnet.dir().to_owned(),
         first_port: testnet.spec().first_port,
         nodes: testnet.spec().nodes,
     });
     Ok(testnet)
 }
 
-/// Starts what does not run until all are ready. A new testnet whose port was snatched away goes on with other ports:
-/// nobody has seen the first ones yet.
+/// Starts the nodes and waits until they are ready. If a port of a new testnet has been taken in
+/// the meantime, retries with the next block.
 async fn bring_up(
-    home: &Home,
+    state_dir: &StateDir,
     testnet: &mut Testnet,
     launcher: &Launcher,
     is_new: bool,
-    started: &mut Vec<Node>,
-    hear: Hear<'_>,
-) -> Result<(bool, Option<Greeting>), UpError> {
+    started: &mut Vec<TestnetNode>,
+    on_event: EventSink<'_>,
+) -> Result<(bool, Option<SmokeCheck>), UpError> {
     let mut moves_left = if is_new { PORT_MOVES_MAX } else { 0 };
     loop {
-        let failed = match start_all(testnet, launcher, testnet.nodes(), started, hear).await {
+        let failed = match start_all(testnet, launcher, testnet.nodes(), started, on_event).await {
             Ok(0) => return Ok((true, None)),
             Ok(_) => {
-                testnet.reload()?; // somebody may be no member any more
+                testnet.reload()?; // a node may have left the ring
                 break;
             }
             Err(error) => error,
@@ -226,48 +229,54 @@ async fn bring_up(
             return Err(failed.into());
         }
         started.clear();
-        hear(Event::PortTaken { port: node.address.port() });
-        *testnet = with_next_ports(home, testnet, hear)?;
+        on_event(TestnetEvent::PortTaken { port: node.address.port() });
+        *testnet = with_next_ports(state_dir, testnet, on_event)?;
     }
-    match greet(testnet).await {
-        Ok(greeting) => Ok((false, Some(greeting))),
-        Err(reason) if is_new => Err(UpError::Greeting { reason }),
+    match run_smoke_check(testnet).await {
+        Ok(smoke_check) => Ok((false, Some(smoke_check))),
+        Err(reason) if is_new => Err(UpError::SmokeCheck { reason }),
         Err(reason) => {
-            // there are data in it, and whoever wants to save them needs the nodes
-            hear(Event::NotGreeted { reason });
+            // The testnet holds data, so keep the nodes running to let the user recover it.
+            on_event(TestnetEvent::SmokeCheckFailed { reason });
             Ok((false, None))
         }
     }
 }
 
-/// The same testnet, never started, behind the ports it had.
-fn with_next_ports(home: &Home, testnet: &Testnet, hear: Hear<'_>) -> Result<Testnet, UpError> {
+/// Recreates a testnet that was never used with the next free block of ports.
+fn with_next_ports(
+    state_dir: &StateDir,
+    testnet: &Testnet,
+    on_event: EventSink<'_>,
+) -> Result<Testnet, UpError> {
     for node in testnet.nodes() {
-        files::remove(node.folder())?;
+        files::remove(node.dir())?;
     }
-    remove_founding(testnet)?;
-    let mut asked = testnet.spec().clone();
-    let taken = taken_by_others(home, testnet.name())?;
-    let stride = u16::try_from(ports::stride(asked.nodes)).expect("a small constant");
-    let base_port = asked.first_port.saturating_add(stride);
-    asked.first_port = ports::first_free(base_port, asked.nodes, &taken, ports::is_unused)?;
-    make(Testnet::new(testnet.folder().to_owned(), asked), hear)
+    remove_cluster_files(testnet)?;
+    let mut spec = testnet.spec().clone();
+    let taken = taken_by_others(state_dir, testnet.name())?;
+    let stride = u16::try_from(ports::stride(spec.nodes)).expect("a small constant");
+    let base_port = spec.first_port.saturating_add(stride);
+    spec.first_port = ports::first_free(base_port, spec.nodes, &taken, ports::is_unused)?;
+    create(Testnet::new(testnet.dir().to_owned(), spec), on_event)
 }
 
-/// The view holds the ports, the secret belongs to the data: of a testnet that begins anew neither is worth anything.
-fn remove_founding(testnet: &Testnet) -> Result<(), FileError> {
-    files::remove(&testnet.folder().join("view.json"))?;
-    files::remove(&testnet.folder().join(grown::FILE))?;
-    files::remove(&testnet.folder().join("cluster.secret"))
+/// Deletes the files that a recreated testnet cannot reuse: the view contains the old ports, and
+/// the secret belongs to the old data.
+fn remove_cluster_files(testnet: &Testnet) -> Result<(), FileError> {
+    files::remove(&testnet.dir().join("view.json"))?;
+    files::remove(&testnet.dir().join(membership::FILE))?;
+    files::remove(&testnet.dir().join("cluster.secret"))
 }
 
-/// Whether nodes have served from this folder. They are never taken for the remains of an attempt.
-fn holds_nodes(folder: &Path) -> Result<bool, FileError> {
-    let entries = fs::read_dir(folder).map_err(FileError::of("read", folder))?;
+/// Returns true if the directory contains node data, which must never be treated as left over from
+/// a failed attempt.
+fn holds_nodes(dir: &Path) -> Result<bool, FileError> {
+    let entries = fs::read_dir(dir).map_err(FileError::context("read", dir))?;
     Ok(entries.flatten().any(|entry| entry.path().join("data").is_dir()))
 }
 
-/// Said before anything is started: a node would say it less clearly.
+/// Checks the ports before any node starts, which gives a clearer error than a node would.
 fn check_ports(testnet: &Testnet) -> Result<(), UpError> {
     match testnet.nodes().into_iter().find(|node| !ports::is_free(node.address.port())) {
         Some(node) => Err(UpError::PortTaken { node: node.id, port: node.address.port() }),
@@ -275,18 +284,22 @@ fn check_ports(testnet: &Testnet) -> Result<(), UpError> {
     }
 }
 
-pub(crate) fn taken_by_others(home: &Home, name: &str) -> Result<Vec<Range<u32>>, UpError> {
+pub(crate) fn taken_by_others(
+    state_dir: &StateDir,
+    name: &str,
+) -> Result<Vec<Range<u32>>, UpError> {
     let mut taken = Vec::new();
-    for other in home.names()?.into_iter().filter(|other| other != name) {
-        // whatever cannot be read has no ports that we could know
-        if let Ok(Some(asked)) = Spec::load(&home.entry(&other)?) {
-            taken.push(ports::block(asked.first_port, asked.nodes));
-            let grown = Grown::load(&home.entry(&other)?).unwrap_or_default();
-            taken.extend(grown.added.iter().map(|added| ports::block(added.port, 1)));
+    for other in state_dir.names()?.into_iter().filter(|other| other != name) {
+        // Skip unreadable testnets, whose ports are unknown.
+        if let Ok(Some(spec)) = TestnetSpec::load(&state_dir.entry(&other)?) {
+            taken.push(ports::block(spec.first_port, spec.nodes));
+            let changes = MembershipChanges::load(&state_dir.entry(&other)?).unwrap_or_default();
+            taken.extend(changes.added.iter().map(|added| ports::block(added.port, 1)));
         }
     }
     Ok(taken)
 }
 
-/// Losing the race for a port is rare; losing it more often than this is no race.
+/// The maximum number of retries with other ports. Races for ports are rare, so more failures have
+/// another cause.
 const PORT_MOVES_MAX: u32 = 5;

@@ -1,62 +1,66 @@
-//! How the keys of some places travel, and which of them have no equal on the other side.
+//! Encodes the key fingerprints of leaf cells and finds those without a match on the other replica.
 //!
 //! ```text
-//!   the question   width; per place: path as a distance, number of keys, their fingerprints
-//!   the answer     1 if it had to be cut short, else 0
-//!                  which of the asker's fingerprints are not here: number, indices as distances
-//!                  other buckets than the question's: number, 16 bytes each
-//!                  keys here that the asker's fingerprints do not name: number, and per key its
-//!                  bucket (0 = the question's, else the place in the list above, from 1) and name
+//!   request        width; per cell: delta-encoded path, number of keys, their fingerprints
+//!   response       1 if truncated, else 0
+//!                  unmatched request fingerprints: count, delta-encoded indices
+//!                  buckets other than the request's: count, 16 bytes each
+//!                  unmatched keys of the responder: count, and per key its
+//!                  bucket (0 = the request's, else its 1-based index in the list above) and name
 //! ```
 //!
-//! Lists and numbers are those of `codec.rs`, fingerprints are cut as in `places.rs`.
+//! Lists and numbers are encoded as in `codec.rs`, and fingerprints are truncated as in `cells.rs`.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::places::{PLACES_MAX, Width, path_after};
-use crate::codec::{DecodeError, Reader, write_bytes, write_varint};
+use super::cells::{CELLS_MAX, HashWidth, path_after};
+use crate::codec::{ByteReader, DecodeError, write_bytes, write_varint};
 
-/// Most keys that one answer names: bounds what it costs its receiver.
+/// The maximum number of keys in one response, which bounds the receiver's work.
 const KEYS_MAX: u64 = 1 << 15;
 
-/// The fingerprints of all keys in some places.
+/// The fingerprints of all keys in a set of cells.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entries {
-    /// How much of each fingerprint is sent.
-    pub width: Width,
-    /// Paths in ascending order, with how many of the fingerprints belong to each.
-    pub places: Vec<(u32, usize)>,
-    /// Place by place.
+pub struct LeafFingerprints {
+    /// The transmitted width of each fingerprint.
+    pub width: HashWidth,
+    /// The cell paths in ascending order, each with its number of fingerprints.
+    pub cells: Vec<(u32, usize)>,
+    /// The fingerprints, grouped by cell.
     pub fingerprints: Vec<u64>,
 }
 
-impl Entries {
-    /// Nothing yet.
-    pub fn new(width: Width) -> Entries {
-        Entries { width, places: Vec::new(), fingerprints: Vec::new() }
+impl LeafFingerprints {
+    /// Creates an empty list.
+    pub fn new(width: HashWidth) -> LeafFingerprints {
+        LeafFingerprints { width, cells: Vec::new(), fingerprints: Vec::new() }
     }
 
-    /// Adds a place behind those that are there.
+    /// Appends a cell and its fingerprints.
     ///
     /// # Panics
-    /// If the places are out of order or too many.
+    /// If the cells are out of order or too many.
     pub fn add(&mut self, path: u32, fingerprints: impl IntoIterator<Item = u64>) {
-        assert!(self.places.last().is_none_or(|(last, _)| *last < path), "distances are above 0");
-        assert!(self.places.len() < PLACES_MAX, "whoever has more sends several messages");
+        assert!(
+            self.cells.last().is_none_or(|(last, _)| *last < path),
+            "cell paths must be strictly ascending"
+        );
+        assert!(self.cells.len() < CELLS_MAX, "too many cells for one message");
         let before = self.fingerprints.len();
         let width = self.width;
-        self.fingerprints.extend(fingerprints.into_iter().map(|whole| width.cut(whole)));
-        self.places.push((path, self.fingerprints.len() - before));
+        self.fingerprints
+            .extend(fingerprints.into_iter().map(|fingerprint| width.truncate(fingerprint)));
+        self.cells.push((path, self.fingerprints.len() - before));
     }
 
-    /// The bytes.
+    /// Returns the encoded request.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![self.width.bytes() as u8];
         let mut fingerprints = self.fingerprints.iter();
         let mut next = 0;
-        for (path, count) in &self.places {
+        for (path, count) in &self.cells {
             write_varint(&mut out, u64::from(path - next));
             next = path + 1;
             write_varint(&mut out, *count as u64);
@@ -67,36 +71,36 @@ impl Entries {
         out.into()
     }
 
-    /// Reads the bytes; refuses everything that [`Entries::encode`] does not write.
-    pub fn decode(input: &Bytes) -> Result<Entries, DecodeError> {
-        let mut reader = Reader::new(input.clone());
-        let mut entries = Entries::new(Width::read(&mut reader)?);
+    /// Decodes the output of [`LeafFingerprints::encode`] and rejects any other input.
+    pub fn decode(input: &Bytes) -> Result<LeafFingerprints, DecodeError> {
+        let mut reader = ByteReader::new(input.clone());
+        let mut entries = LeafFingerprints::new(HashWidth::read(&mut reader)?);
         while reader.remaining() > 0 {
-            if entries.places.len() == PLACES_MAX {
+            if entries.cells.len() == CELLS_MAX {
                 return Err(DecodeError::TooMany);
             }
-            let path = path_after(entries.places.last().map(|(path, _)| *path), &mut reader)?;
+            let path = path_after(entries.cells.last().map(|(path, _)| *path), &mut reader)?;
             let count = reader.count(entries.width.bytes())?;
             for _ in 0..count {
                 let fingerprint = entries.width.read_hash(&mut reader)?;
                 entries.fingerprints.push(fingerprint);
             }
-            entries.places.push((path, count));
+            entries.cells.push((path, count));
         }
         Ok(entries)
     }
 }
 
-/// Which of two lists of fingerprints have no equal in the other one, by their indices. Of several
-/// equal ones as many are matched as the other list has.
-pub fn unmatched(width: Width, theirs: &[u64], ours: &[u64]) -> (Vec<usize>, Vec<usize>) {
+/// Returns the indices of the fingerprints in each list that have no match in the other. Duplicates
+/// are matched one to one.
+pub fn unmatched(width: HashWidth, theirs: &[u64], ours: &[u64]) -> (Vec<usize>, Vec<usize>) {
     let mut waiting: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
     for (index, fingerprint) in ours.iter().enumerate() {
-        waiting.entry(width.cut(*fingerprint)).or_default().push(index);
+        waiting.entry(width.truncate(*fingerprint)).or_default().push(index);
     }
     let mut missing = Vec::new();
     for (index, fingerprint) in theirs.iter().enumerate() {
-        let equal = waiting.get_mut(&width.cut(*fingerprint)).and_then(Vec::pop);
+        let equal = waiting.get_mut(&width.truncate(*fingerprint)).and_then(Vec::pop);
         if equal.is_none() {
             missing.push(index);
         }
@@ -106,46 +110,47 @@ pub fn unmatched(width: Width, theirs: &[u64], ours: &[u64]) -> (Vec<usize>, Vec
     (missing, left)
 }
 
-/// What has no equal on the other side.
+/// The keys that differ between two replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Unmatched {
-    /// There was more than one message can say; ask again when this is mended.
-    pub cut_short: bool,
-    /// Which of the asker's fingerprints, in ascending order.
+pub struct UnmatchedKeys {
+    /// True if the differences did not fit in one message. The requester should retry after
+    /// repairing these.
+    pub truncated: bool,
+    /// The ascending indices of the request's fingerprints that the responder does not have.
     pub missing: Vec<u32>,
-    /// Keys the asker does not have like this: bucket and name.
+    /// The bucket and name of each key that the requester lacks or has in another version.
     pub keys: Vec<([u8; 16], Bytes)>,
 }
 
-impl Unmatched {
-    /// The bytes, in answer to a question about this bucket, at most so many (and at least one key
-    /// if there is one).
+impl UnmatchedKeys {
+    /// Encodes the response to a request for `bucket` in at most `bytes_max` bytes, but includes at
+    /// least one key if there is any.
     pub fn encode(&self, bucket: &[u8; 16], bytes_max: usize) -> Bytes {
-        let mut out = vec![u8::from(self.cut_short)];
+        let mut out = vec![u8::from(self.truncated)];
         write_varint(&mut out, self.missing.len() as u64);
         let mut next = 0;
         for index in &self.missing {
             write_varint(&mut out, u64::from(index - next));
             next = index + 1;
         }
-        let mut room = bytes_max.saturating_sub(out.len() + 2 * 10);
+        let mut free_bytes = bytes_max.saturating_sub(out.len() + 2 * 10);
         let mut buckets: Vec<&[u8; 16]> = Vec::new();
         let mut keys = Vec::new();
         let mut count = 0u64;
-        for (of, name) in &self.keys {
+        for (key_bucket, name) in &self.keys {
             let before = keys.len();
-            let number = match buckets.iter().position(|known| *known == of) {
-                _ if of == bucket => 0,
+            let number = match buckets.iter().position(|known| *known == key_bucket) {
+                _ if key_bucket == bucket => 0,
                 Some(index) => index + 1,
                 None => {
-                    buckets.push(of);
-                    room = room.saturating_sub(16);
+                    buckets.push(key_bucket);
+                    free_bytes = free_bytes.saturating_sub(16);
                     buckets.len()
                 }
             };
             write_varint(&mut keys, number as u64);
             write_bytes(&mut keys, name);
-            if (keys.len() > room && count > 0) || count == KEYS_MAX {
+            if (keys.len() > free_bytes && count > 0) || count == KEYS_MAX {
                 keys.truncate(before);
                 out[0] = 1;
                 break;
@@ -159,19 +164,19 @@ impl Unmatched {
         out.into()
     }
 
-    /// Reads the answer to a question about this bucket with so many fingerprints.
+    /// Decodes the response to a request for `bucket` that contained `fingerprints` fingerprints.
     pub fn decode(
         input: &Bytes,
         bucket: &[u8; 16],
         fingerprints: usize,
-    ) -> Result<Unmatched, DecodeError> {
-        let mut reader = Reader::new(input.clone());
-        let cut_short = match reader.byte()? {
+    ) -> Result<UnmatchedKeys, DecodeError> {
+        let mut reader = ByteReader::new(input.clone());
+        let truncated = match reader.byte()? {
             0 => false,
             1 => true,
             _ => return Err(DecodeError::Number),
         };
-        let mut answer = Unmatched { cut_short, ..Unmatched::default() };
+        let mut answer = UnmatchedKeys { truncated, ..UnmatchedKeys::default() };
         for _ in 0..reader.count(1)? {
             let index = path_after(answer.missing.last().copied(), &mut reader)?;
             if index as usize >= fingerprints {

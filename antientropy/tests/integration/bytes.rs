@@ -1,27 +1,26 @@
-//! Bytes from outside: whatever they are, no decoder panics, and what it accepts is the one
-//! encoding of what it returns.
+//! Tests that decoders never panic and accept only canonical encodings.
 //!
-//! And the golden bytes: records and tokens written today are read by every later version.
+//! Golden bytes ensure that later versions can read the records and tokens written today.
 
 use atoll_antientropy::{
-    Actor, Context, ContextToken, DecodeError, DotNote, Event, Field, FieldChange, Hybrid,
-    Increment, Kind, Operation, Reading, Secret, Stamp, State,
+    Actor, CausalContext, ClusterSecret, ContextToken, CrdtState, DecodeError, DotEvent, DotNote,
+    FieldChange, HybridTimestamp, Increment, Kind, MapField, Operation, ReadValue, WriteStamp,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
 
-/// Shows the bytes to every decoder.
+/// Passes the input to every decoder.
 fn check(input: &Bytes) {
-    if let Ok(state) = State::decode(input) {
+    if let Ok(state) = CrdtState::decode(input) {
         assert_eq!(state.encode(), *input, "{state:?}");
     }
     if let Ok(operation) = Operation::decode(input) {
         assert_eq!(operation.encode(), *input, "{operation:?}");
     }
-    if let Ok(reading) = Reading::decode(input) {
+    if let Ok(reading) = ReadValue::decode(input) {
         assert_eq!(reading.encode(), *input, "{reading:?}");
     }
-    if let Ok(context) = Context::decode(input) {
+    if let Ok(context) = CausalContext::decode(input) {
         assert_eq!(context.encode(), *input, "{context}");
     }
     if let Ok(note) = DotNote::decode(input) {
@@ -31,12 +30,12 @@ fn check(input: &Bytes) {
     if let Ok(context) = token.peek() {
         assert_eq!(context.encode(), input[13..input.len() - 16]);
     }
-    let opened = token.open(&Secret([0; 32]), &[0; 16], &[0; 16], b"key");
-    assert!(opened.is_err() || token == golden_token(), "nobody else knows the secret");
+    let opened = token.open(&ClusterSecret([0; 32]), &[0; 16], &[0; 16], b"key");
+    assert!(opened.is_err() || token == golden_token(), "a token must not be forgeable");
 }
 
-fn golden_context() -> Context {
-    let mut context = Context::new();
+fn golden_context() -> CausalContext {
+    let mut context = CausalContext::new();
     context.add_interval(Actor::new(1, 0), 0, 4);
     context.add_interval(Actor::new(1, 0), 6, 300);
     context.add_interval(Actor::new(2, 3), 9, 10);
@@ -44,21 +43,23 @@ fn golden_context() -> Context {
 }
 
 fn golden_token() -> ContextToken {
-    ContextToken::seal(&Secret([0; 32]), &[0; 16], &[0; 16], b"key", &golden_context())
+    ContextToken::seal(&ClusterSecret([0; 32]), &[0; 16], &[0; 16], b"key", &golden_context())
 }
 
-fn stamp(event: Event) -> Stamp {
-    Stamp { event, at: Hybrid::of(9_000, 1), wall_ms: 9_000, operation: 77 }
+fn stamp(event: DotEvent) -> WriteStamp {
+    WriteStamp { event, at: HybridTimestamp::new(9_000, 1), wall_ms: 9_000, operation: 77 }
 }
 
-/// A state of each kind, and the last operation that led to it.
-fn golden(kind: Kind) -> (State, Operation) {
-    let mut state = State::unknown(kind);
+/// Returns a golden state of this kind and the last operation applied to it.
+fn golden(kind: Kind) -> (CrdtState, Operation) {
+    let mut state = CrdtState::unknown(kind);
     let mut last = None;
     for (counter, operation) in (1..).zip(golden_operations(kind)) {
-        let event = Event { actor: Actor::new(1, 0), after: 3 * counter - 2, counter: 3 * counter };
-        // both values of the register bear one number: whoever knows the first would refuse the second
-        let unknown = State::unknown(kind);
+        let event =
+            DotEvent { actor: Actor::new(1, 0), after: 3 * counter - 2, counter: 3 * counter };
+        // Both register values share an operation ID, so a state with the first would reject the
+        // second.
+        let unknown = CrdtState::unknown(kind);
         let known = if kind == Kind::Register { &unknown } else { &state };
         let delta = known.change(&operation, Some(&other_context()), &stamp(event)).unwrap();
         state.join(delta);
@@ -86,9 +87,9 @@ fn golden_operations(kind: Kind) -> Vec<Operation> {
         ],
         Kind::Flag => vec![Operation::Disable, Operation::Enable],
         Kind::Max => vec![Operation::Raise(-5)],
-        Kind::Strong => panic!("a strong key changes by agreement"),
+        Kind::Strong => panic!("strong keys change only through consensus"),
         Kind::Map => {
-            let field = |kind: Kind| Field { name: Bytes::from(format!("a {kind}")), kind };
+            let field = |kind: Kind| MapField { name: Bytes::from(format!("a {kind}")), kind };
             let inner = Operation::Update(vec![(
                 field(Kind::Flag),
                 FieldChange::Change(Operation::Enable),
@@ -106,8 +107,8 @@ fn golden_operations(kind: Kind) -> Vec<Operation> {
     }
 }
 
-fn other_context() -> Context {
-    Event { actor: Actor::new(9, 0), after: 0, counter: 2 }.context()
+fn other_context() -> CausalContext {
+    DotEvent { actor: Actor::new(9, 0), after: 0, counter: 2 }.context()
 }
 
 fn valid() -> Vec<Bytes> {
@@ -126,10 +127,9 @@ fn valid() -> Vec<Bytes> {
     valid
 }
 
-/// Every byte of every valid encoding, changed into every other byte, and every encoding cut at
-/// every length.
+/// Tries every single-byte change and every truncation of each valid encoding.
 #[test]
-fn single_changes_do_no_harm() {
+fn single_byte_changes_are_rejected_or_canonical() {
     for valid in valid() {
         check(&valid);
         for at in 0..valid.len() {
@@ -151,13 +151,13 @@ proptest! {
     })]
 
     #[test]
-    fn random_bytes_do_no_harm(input in prop::collection::vec(any::<u8>(), 0..80)) {
+    fn random_bytes_are_rejected_or_canonical(input in prop::collection::vec(any::<u8>(), 0..80)) {
         check(&input.into());
     }
 
-    /// Small numbers with the right first byte come far into the decoders.
+    /// A valid first byte followed by small numbers exercises the deeper parts of the decoders.
     #[test]
-    fn almost_valid_bytes_do_no_harm(
+    fn nearly_valid_bytes_are_rejected_or_canonical(
         kind in prop::sample::select((0x00..0x2au8).collect::<Vec<_>>()),
         rest in prop::collection::vec(prop_oneof![0..4u8, any::<u8>()], 0..40),
     ) {
@@ -165,7 +165,7 @@ proptest! {
     }
 
     #[test]
-    fn changed_bytes_do_no_harm(
+    fn mutated_bytes_are_rejected_or_canonical(
         which in any::<prop::sample::Index>(),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
         cut in any::<prop::sample::Index>(),
@@ -182,20 +182,22 @@ proptest! {
     }
 }
 
-/// What a decoder refuses, and why; the context's own reasons are tested beside it.
+/// Context decoding errors are tested in `context.rs`.
 #[test]
-fn refusals_have_reasons() {
+fn malformed_states_return_specific_errors() {
     let check = |bytes: &'static [u8], expected: Result<usize, DecodeError>| {
-        let decoded = State::decode(&Bytes::from_static(bytes));
+        let decoded = CrdtState::decode(&Bytes::from_static(bytes));
         assert_eq!(decoded.map(|state| state.siblings()), expected);
     };
     let set = |dots: &[u8]| [&[0x24, 1, 1, 0, 1, 0, 2, 0, 1, 1, b't', 1][..], dots].concat();
     check(set(&[1, 0, 2, 0]).leak(), Ok(1));
     check(set(&[1, 0, 3, 0]).leak(), Err(DecodeError::Uncovered));
-    check(&[0x24, 0, 0, 1, 3, b't', b'e', b'a', 0, 0], Err(DecodeError::Empty)); // no dot of tea
-    // Beside what is known of whole events, n1.0.3 is known to be gone everywhere, or under tea.
+    // the element has no dot
+    check(&[0x24, 0, 0, 1, 3, b't', b'e', b'a', 0, 0], Err(DecodeError::Empty));
+    // n1.0.3 is in the extra context of the whole set, or of one element.
     check(&[0x24, 1, 1, 0, 1, 0, 2, 1, 1, 0, 1, 2, 1, 0, 0], Ok(0));
-    check(&[0x24, 1, 1, 0, 1, 0, 2, 1, 1, 0, 1, 1, 1, 0, 0], Err(DecodeError::Uncovered)); // again
+    // recorded twice
+    check(&[0x24, 1, 1, 0, 1, 0, 2, 1, 1, 0, 1, 1, 1, 0, 0], Err(DecodeError::Uncovered));
     check(&[0x24, 1, 1, 0, 1, 0, 2, 0, 0, 1, 1, b't', 1, 1, 0, 1, 2, 1], Ok(0));
     let again = &[0x24, 1, 1, 0, 1, 0, 2, 0, 0, 1, 1, b't', 1, 1, 0, 1, 1, 1];
     check(again, Err(DecodeError::Uncovered));
@@ -207,7 +209,7 @@ fn refusals_have_reasons() {
     check(&[0x04, 0, 0], Err(DecodeError::Tag(0x04))); // no such format
     check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 1], Ok(0)); // a chain of n1.0.1, all reset
     check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 2, 4, 8], Ok(1));
-    check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 2, 5, 8], Err(DecodeError::Reset)); // that is tag 1
+    check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 2, 5, 8], Err(DecodeError::Reset)); // must use tag 1
     check(&[0x23, 0, 1, 0, 1, 0, 1, 5, 8, 2, 6, 0], Err(DecodeError::Reset));
     check(&[0x27, 0, 0, 1, 1, b'f', 6, 0, 0], Err(DecodeError::Empty));
     check(&[0x27, 0, 0, 1, 1, b'f', 6, 1, 9, 0], Ok(1));
@@ -215,14 +217,13 @@ fn refusals_have_reasons() {
     check(&[0x27, 0, 0, 1, 1, b'f', 8, 1, 9, 0], Err(DecodeError::Tag(8)));
 }
 
-/// Two states under one context that know different things: no honest history leads there, since
-/// whoever knows an event has all of it. But bytes may, and then too "covers" means that a join
-/// would change nothing.
+/// Two states with the same context but different content cannot result from a valid history, but
+/// can be decoded. `covers` must still mean that a join would change nothing.
 #[test]
-fn states_that_lie_about_events_are_not_covered() {
+fn covers_agrees_with_join_for_inconsistent_states() {
     let context: &[u8] = &[1, 1, 0, 1, 0, 2]; // n1.0:(0,2]
     let state = |kind: u8, rest: &[u8]| {
-        State::decode(&[&[kind][..], context, rest].concat().into()).expect("well-formed")
+        CrdtState::decode(&[&[kind][..], context, rest].concat().into()).expect("well-formed")
     };
     for (less, more) in [
         (state(0x24, &[0, 0, 0]), state(0x24, &[0, 0, 1, 1, b't', 1, 1, 0, 1, 2, 1])),
@@ -239,13 +240,13 @@ fn states_that_lie_about_events_are_not_covered() {
     }
 }
 
-/// Values come out as slices of what came in: a large value is not copied.
+/// Decoding does not copy a large value.
 #[test]
 fn values_share_memory_with_the_input() {
     let value = Bytes::from(vec![5; 100_000]);
-    let event = Event::alone(Actor::new(1, 0), 1);
-    let input = Bytes::from(State::put(&Context::new(), event, value).encode());
-    let state = State::decode(&input).unwrap();
+    let event = DotEvent::single(Actor::new(1, 0), 1);
+    let input = Bytes::from(CrdtState::put(&CausalContext::new(), event, value).encode());
+    let state = CrdtState::decode(&input).unwrap();
     let (_, value) = state.values().next().unwrap();
     assert!(input.as_ptr_range().contains(&value.as_ptr()));
 }
@@ -254,21 +255,20 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Stored and sent bytes never change their meaning. If this test fails, the format did change:
-/// give it a new number and keep reading the old one.
+/// If this test fails, the format has changed: give it a new number and keep reading the old one.
 #[test]
-fn golden_bytes() {
+fn encodings_match_golden_bytes() {
     assert_eq!(hex(&golden_context().encode()), "02010002000402a6020203010901");
     let mut all = String::new();
     for kind in Kind::MERGED {
         let (state, operation) = golden(kind);
-        for (what, bytes) in [
+        for (label, bytes) in [
             ("state", state.encode()),
             ("digest", state.digest().0.to_vec()),
             ("operation", operation.encode()),
             ("reading", state.read(9_500).encode()),
         ] {
-            all += &format!("{what} {kind}: {}\n", hex(&bytes));
+            all += &format!("{label} {kind}: {}\n", hex(&bytes));
         }
     }
     assert_eq!(all, include_str!("golden.txt"));

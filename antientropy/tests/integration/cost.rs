@@ -1,4 +1,4 @@
-//! What a change costs its coordinator and the wire, for the largest values that there may be:
+//! Measures the CPU time and delta size of a change for the largest allowed values:
 //!
 //! ```text
 //! cargo test --release -p atoll-antientropy cost:: -- --ignored --nocapture
@@ -8,14 +8,15 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use atoll_antientropy::{
-    Actor, Event, Field, FieldChange, Hybrid, Increment, Kind, Operation, Stamp, State,
+    Actor, CrdtState, DotEvent, FieldChange, HybridTimestamp, Increment, Kind, MapField, Operation,
+    WriteStamp,
 };
 use bytes::Bytes;
 
-/// A value, and the changes that are made to it over and over.
+/// A value and the change that is applied to it repeatedly.
 struct Case {
     name: &'static str,
-    state: State,
+    state: CrdtState,
     change: fn(usize) -> Operation,
 }
 
@@ -32,27 +33,27 @@ fn session(session: usize, sequence: u64) -> Operation {
     Operation::Increment(Increment::Session { session: session as u128, sequence, total })
 }
 
-fn field(name: Bytes, kind: Kind, operation: Operation) -> (Field, FieldChange) {
-    (Field { name, kind }, FieldChange::Change(operation))
+fn field(name: Bytes, kind: Kind, operation: Operation) -> (MapField, FieldChange) {
+    (MapField { name, kind }, FieldChange::Change(operation))
 }
 
-/// A state that three coordinators have changed in turn, and that is read back from its bytes.
-fn state(kind: Kind, operations: impl IntoIterator<Item = Operation>) -> State {
-    let mut state = State::unknown(kind);
+/// Builds a state with three alternating coordinators and round-trips it through the encoding.
+fn state(kind: Kind, operations: impl IntoIterator<Item = Operation>) -> CrdtState {
+    let mut state = CrdtState::unknown(kind);
     for (number, operation) in operations.into_iter().enumerate() {
         let delta = state.change(&operation, None, &stamp(&state, number as u32 % 3)).unwrap();
         state.join(delta);
     }
-    State::decode(&state.encode().into()).unwrap()
+    CrdtState::decode(&state.encode().into()).unwrap()
 }
 
-fn stamp(state: &State, node: u32) -> Stamp {
+fn stamp(state: &CrdtState, node: u32) -> WriteStamp {
     let actor = Actor::new(node, 0);
     let last = state.context().iter().filter(|own| own.actor == actor).last();
     let after = last.map_or(0, |own| own.hi);
-    let event = Event { actor, after, counter: after + 1 };
+    let event = DotEvent { actor, after, counter: after + 1 };
     let operation = ((u128::from(node) + 1) << 64) | u128::from(event.counter);
-    Stamp { event, at: Hybrid::of(1, 0), wall_ms: 1, operation }
+    WriteStamp { event, at: HybridTimestamp::new(1, 0), wall_ms: 1, operation }
 }
 
 fn cases() -> Vec<Case> {
@@ -102,7 +103,7 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-#[expect(clippy::disallowed_methods, reason = "how long it takes is what is asked")]
+#[expect(clippy::disallowed_methods, reason = "measures elapsed time")]
 fn timed<T>(total: &mut Duration, work: impl FnOnce() -> T) -> T {
     let start = Instant::now();
     let result = black_box(work());
@@ -110,7 +111,7 @@ fn timed<T>(total: &mut Duration, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Makes each change so many times to the same state, and prints what each step took on average.
+/// Applies each change `rounds` times to the same state and prints the mean time of each step.
 fn measure(rounds: usize) {
     let heads = ["change", "join", "encode", "digest", "decode", "sum us"];
     println!("{:<46}{}", "", heads.map(|head| format!("{head:>9}")).concat());
@@ -119,9 +120,9 @@ fn measure(rounds: usize) {
         let mut delta_bytes = 0;
         let record = Bytes::from(state.encode());
         for round in 0..rounds {
-            let own = timed(&mut times[4], || State::decode(&record)).unwrap();
+            let own = timed(&mut times[4], || CrdtState::decode(&record)).unwrap();
             let (operation, stamp) = (change(round), stamp(&own, 1));
-            let seen = operation.takes_away(own.kind()).then(|| own.context().clone());
+            let seen = operation.removes_observed(own.kind()).then(|| own.context().clone());
             let delta =
                 timed(&mut times[0], || own.change(&operation, seen.as_ref(), &stamp)).unwrap();
             let on_wire = delta.encode();
@@ -130,7 +131,7 @@ fn measure(rounds: usize) {
             timed(&mut times[1], || record.join(delta));
             timed(&mut times[2], || record.encode());
             timed(&mut times[3], || record.digest());
-            assert!(record.covers(&State::decode(&on_wire.into()).unwrap()));
+            assert!(record.covers(&CrdtState::decode(&on_wire.into()).unwrap()));
         }
         let micros = times.map(|time| time.as_secs_f64() * 1e6 / rounds as f64);
         let sum: f64 = micros.iter().sum();
@@ -141,14 +142,14 @@ fn measure(rounds: usize) {
     }
 }
 
-/// What changed goes over the wire, and not what did not: some hundred bytes of 100,000.
+/// A delta takes a few hundred bytes even if the value has 100,000.
 #[test]
-fn a_delta_is_small() {
+fn delta_of_a_large_value_is_small() {
     measure(3);
 }
 
 #[test]
-#[ignore = "a measurement, to be read by people"]
-fn costs() {
+#[ignore = "a benchmark that only prints results"]
+fn measure_change_costs() {
     measure(2000);
 }

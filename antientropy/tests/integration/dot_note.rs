@@ -1,17 +1,16 @@
 //! Tests of `antientropy/src/dot_note.rs`.
 
-use atoll_antientropy::{Actor, DecodeError, DotNote, Event, Standing};
+use atoll_antientropy::{Actor, ActorState, DecodeError, DotEvent, DotNote};
 
-const NOW: Standing = Standing { actor: Actor::new(1, 2), unclean_starts: 3, role_changes: 4 };
+const NOW: ActorState = ActorState { actor: Actor::new(1, 2), unclean_starts: 3, role_changes: 4 };
 const NOTE: DotNote =
     DotNote { actor: Actor::new(1, 2), last: 7, unclean_starts: 3, role_changes: 4 };
 
-/// An event extends from the last one only while actor, starts and role are what they were.
 #[test]
-fn a_note_holds_only_in_the_same_life_start_and_role() {
+fn note_is_trusted_only_with_same_actor_starts_and_role() {
     let check = |note: Option<DotNote>, after: u64| {
         let (event, next) = NOW.event(note.as_ref(), 12);
-        assert_eq!(event, Event { actor: NOW.actor, after, counter: 12 });
+        assert_eq!(event, DotEvent { actor: NOW.actor, after, counter: 12 });
         assert_eq!(next, DotNote { last: 12, ..NOTE });
     };
     check(Some(NOTE), 7);
@@ -24,18 +23,17 @@ fn a_note_holds_only_in_the_same_life_start_and_role() {
     check(Some(DotNote { role_changes: 5, ..NOTE }), 11);
 }
 
-/// A note from another life says nothing about counters; a note from this one forbids giving a
-/// counter twice.
+/// A note of another incarnation does not constrain the counter.
 #[test]
-#[should_panic(expected = "given before")]
-fn a_counter_below_the_note_is_refused() {
-    let other_life = DotNote { actor: Actor::new(1, 1), ..NOTE };
-    NOW.event(Some(&other_life), 7); // fine
+#[should_panic(expected = "already issued")]
+fn counter_not_above_a_valid_note_panics() {
+    let other_incarnation = DotNote { actor: Actor::new(1, 1), ..NOTE };
+    NOW.event(Some(&other_incarnation), 7); // fine
     NOW.event(Some(&NOTE), 7);
 }
 
 #[test]
-fn notes_come_back() {
+fn note_round_trips_and_rejects_wrong_length() {
     assert_eq!(DotNote::decode(&NOTE.encode()), Ok(NOTE));
     assert_eq!(DotNote::decode(&NOTE.encode()[..31]), Err(DecodeError::Truncated));
     assert_eq!(DotNote::decode(&[0; 33]), Err(DecodeError::Trailing(1)));

@@ -1,60 +1,60 @@
-//! What each kind of value does, as its users would tell it. One sentence per test.
+//! Tests of the client-visible semantics of each kind.
 
 use atoll_antientropy::{
-    Actor, Context, Event, Field, FieldChange, Hybrid, Increment, Kind, Operation, Reading,
-    Refused, Stamp, State,
+    Actor, CausalContext, ChangeError, CrdtState, DotEvent, FieldChange, HybridTimestamp,
+    Increment, Kind, MapField, Operation, ReadValue, WriteStamp,
 };
 use bytes::Bytes;
 
-/// A node that keeps one key.
-struct Node {
+/// A replica of one key.
+struct TestReplica {
     actor: Actor,
     counter: u64,
-    state: State,
+    state: CrdtState,
 }
 
-impl Node {
-    fn new(number: u32, kind: Kind) -> Node {
-        Node { actor: Actor::new(number, 0), counter: 0, state: State::unknown(kind) }
+impl TestReplica {
+    fn new(number: u32, kind: Kind) -> TestReplica {
+        TestReplica { actor: Actor::new(number, 0), counter: 0, state: CrdtState::unknown(kind) }
     }
 
-    fn stamp(&mut self, wall_ms: u64, operation: u128) -> Stamp {
+    fn stamp(&mut self, wall_ms: u64, operation: u128) -> WriteStamp {
         let after = self.counter;
         self.counter += 1;
-        let event = Event { actor: self.actor, after, counter: self.counter };
-        Stamp { event, at: Hybrid::of(wall_ms, 0), wall_ms, operation }
+        let event = DotEvent { actor: self.actor, after, counter: self.counter };
+        WriteStamp { event, at: HybridTimestamp::new(wall_ms, 0), wall_ms, operation }
     }
 
-    /// Does it here and returns what is sent to the others.
-    fn does(&mut self, operation: &Operation, seen: Option<&Context>) -> State {
+    /// Applies an operation locally and returns the delta.
+    fn apply(&mut self, operation: &Operation, seen: Option<&CausalContext>) -> CrdtState {
         let stamp = self.stamp(5000 + self.counter, 0);
         let delta = self.state.change(operation, seen, &stamp).unwrap();
         self.state.join(delta.clone());
         delta
     }
 
-    /// As a client does who has just read here.
-    fn does_seeing(&mut self, operation: &Operation) -> State {
+    /// Applies an operation with the context of a read from this replica.
+    fn apply_with_context(&mut self, operation: &Operation) -> CrdtState {
         let seen = self.state.context().clone();
-        self.does(operation, Some(&seen))
+        self.apply(operation, Some(&seen))
     }
 
-    fn refuses(&mut self, operation: &Operation) -> Refused {
+    fn rejection(&mut self, operation: &Operation) -> ChangeError {
         let stamp = self.stamp(5000, 0);
         self.state.change(operation, None, &stamp).unwrap_err()
     }
 
-    fn hears(&mut self, state: &State) {
+    fn receive(&mut self, state: &CrdtState) {
         self.state.join(state.clone());
     }
 
-    fn reads(&self) -> Reading {
+    fn read(&self) -> ReadValue {
         self.state.read(6000)
     }
 }
 
-fn two(kind: Kind) -> (Node, Node) {
-    (Node::new(1, kind), Node::new(2, kind))
+fn two(kind: Kind) -> (TestReplica, TestReplica) {
+    (TestReplica::new(1, kind), TestReplica::new(2, kind))
 }
 
 fn text(text: &str) -> Bytes {
@@ -81,82 +81,82 @@ fn session(session: u128, sequence: u64, total: i64) -> Operation {
     Operation::Increment(Increment::Session { session, sequence, total })
 }
 
-fn change(name: &str, kind: Kind, operation: Operation) -> (Field, FieldChange) {
-    (Field { name: text(name), kind }, FieldChange::Change(operation))
+fn change(name: &str, kind: Kind, operation: Operation) -> (MapField, FieldChange) {
+    (MapField { name: text(name), kind }, FieldChange::Change(operation))
 }
 
 fn without(name: &str, kind: Kind) -> Operation {
-    Operation::Update(vec![(Field { name: text(name), kind }, FieldChange::Remove)])
+    Operation::Update(vec![(MapField { name: text(name), kind }, FieldChange::Remove)])
 }
 
 fn update(name: &str, kind: Kind, operation: Operation) -> Operation {
     Operation::Update(vec![change(name, kind, operation)])
 }
 
-fn values(reading: &Reading) -> Vec<&[u8]> {
-    let Reading::Register(siblings) = reading else { panic!("{reading:?} is no register") };
+fn values(reading: &ReadValue) -> Vec<&[u8]> {
+    let ReadValue::Register(siblings) = reading else { panic!("{reading:?} is not a register") };
     siblings.iter().map(|sibling| &sibling.value[..]).collect()
 }
 
-fn elements(node: &Node) -> Vec<Bytes> {
-    let Reading::Set(elements) = node.reads() else { unreachable!() };
+fn elements(node: &TestReplica) -> Vec<Bytes> {
+    let ReadValue::Set(elements) = node.read() else { unreachable!() };
     elements
 }
 
-/// What a map shows under a field.
-fn shown(node: &Node, name: &str, kind: Kind) -> Option<Reading> {
-    let Reading::Map(fields) = node.reads() else { unreachable!() };
-    let wanted = Field { name: text(name), kind };
+/// Returns the visible value of a map field.
+fn field_value(node: &TestReplica, name: &str, kind: Kind) -> Option<ReadValue> {
+    let ReadValue::Map(fields) = node.read() else { unreachable!() };
+    let wanted = MapField { name: text(name), kind };
     fields.into_iter().find(|(field, _)| *field == wanted).map(|(_, reading)| reading)
 }
 
 // --- Registers and lww ---------------------------------------------------------------------------
 
 #[test]
-fn concurrent_puts_stand_side_by_side_until_someone_has_seen_them() {
+fn concurrent_puts_are_siblings_until_overwritten_with_context() {
     let (mut a, mut b) = two(Kind::Register);
-    let tea = a.does(&put("tea"), None);
-    b.does(&put("milk"), None);
-    b.hears(&tea);
+    let tea = a.apply(&put("tea"), None);
+    b.apply(&put("milk"), None);
+    b.receive(&tea);
     assert_eq!(b.state.siblings(), 2);
-    assert_eq!(values(&b.reads()), [b"tea", &b"milk"[..]]);
-    b.does_seeing(&put("milk tea"));
-    assert_eq!(values(&b.reads()), [b"milk tea"]);
+    assert_eq!(values(&b.read()), [b"tea", &b"milk"[..]]);
+    b.apply_with_context(&put("milk tea"));
+    assert_eq!(values(&b.read()), [b"milk tea"]);
 }
 
 #[test]
-fn a_delete_is_an_event_and_takes_what_was_seen() {
-    let mut a = Node::new(1, Kind::Register);
-    let first = a.does(&put("tea"), None);
-    a.does(&put("milk"), None);
-    let delete = a.does(&Operation::Clear, Some(first.context()));
+fn delete_is_an_event_and_removes_only_observed_values() {
+    let mut a = TestReplica::new(1, Kind::Register);
+    let first = a.apply(&put("tea"), None);
+    a.apply(&put("milk"), None);
+    let delete = a.apply(&Operation::Clear, Some(first.context()));
     assert!(delete.is_tombstone() && !delete.is_unknown());
-    assert_eq!(values(&a.reads()), [b"milk"]);
-    a.does(&Operation::Clear, None);
-    assert!(a.state.is_tombstone() && a.reads().is_nothing());
+    assert_eq!(values(&a.read()), [b"milk"]);
+    a.apply(&Operation::Clear, None);
+    assert!(a.state.is_tombstone() && a.read().is_absent());
 }
 
-/// A client that got no answer puts again, and both arrive.
+/// A client retries a put after a timeout, and both attempts are applied.
 #[test]
-fn values_of_one_operation_are_shown_once() {
+fn retried_put_is_returned_once() {
     let (mut a, mut b) = two(Kind::Register);
     for node in [&mut a, &mut b] {
         let stamp = node.stamp(5000, 77);
         let delta = node.state.change(&put("tea"), None, &stamp).unwrap();
         node.state.join(delta);
     }
-    b.hears(&a.state);
-    assert_eq!((b.state.siblings(), values(&b.reads())), (2, vec![&b"tea"[..]]));
-    // Operations without an id are never taken for one.
-    b.does(&put("tea"), None);
-    b.does(&put("tea"), None);
-    assert_eq!(values(&b.reads()).len(), 3);
+    b.receive(&a.state);
+    assert_eq!((b.state.siblings(), values(&b.read())), (2, vec![&b"tea"[..]]));
+    // Operations without an ID are never deduplicated.
+    b.apply(&put("tea"), None);
+    b.apply(&put("tea"), None);
+    assert_eq!(values(&b.read()).len(), 3);
 }
 
-/// Two coordinators that do not hear each other have taken one number for two values: that is no
-/// repetition, and both are shown. Whoever knows one of them refuses the other.
+/// Two disconnected coordinators accept different values with the same operation ID, and both are
+/// returned. A coordinator that has one of them rejects the other.
 #[test]
-fn other_values_under_one_number_are_not_taken_for_repetitions() {
+fn different_values_with_one_operation_id_are_not_deduplicated() {
     let (mut a, mut b) = two(Kind::Register);
     for (node, value) in [(&mut a, "tea"), (&mut b, "milk")] {
         let stamp = node.stamp(5000, 77);
@@ -165,52 +165,52 @@ fn other_values_under_one_number_are_not_taken_for_repetitions() {
     }
     let stamp = a.stamp(5000, 77);
     for other in [put("milk"), Operation::Clear] {
-        assert_eq!(a.state.change(&other, None, &stamp), Err(Refused::NumberUsed));
+        assert_eq!(a.state.change(&other, None, &stamp), Err(ChangeError::OperationIdReused));
     }
-    b.hears(&a.state);
-    assert_eq!(values(&b.reads()), [b"tea", b"milk" as &[u8]]);
-    let mut c = Node::new(3, Kind::Counter);
-    c.does(&session(77, 1, 10), None);
-    assert_eq!(c.refuses(&session(77, 1, 99)), Refused::NumberUsed);
-    c.does(&session(77, 1, 10), None);
-    assert_eq!(c.reads(), Reading::Counter(10));
+    b.receive(&a.state);
+    assert_eq!(values(&b.read()), [b"tea", b"milk" as &[u8]]);
+    let mut c = TestReplica::new(3, Kind::Counter);
+    c.apply(&session(77, 1, 10), None);
+    assert_eq!(c.rejection(&session(77, 1, 99)), ChangeError::OperationIdReused);
+    c.apply(&session(77, 1, 10), None);
+    assert_eq!(c.read(), ReadValue::Counter(10));
 }
 
-/// An expired value is not shown, does not return, and takes part in causality as ever.
+/// An expired value is hidden from reads but still takes part in causality.
 #[test]
 fn expiry_filters_reads_only() {
     let (mut a, mut b) = two(Kind::Register);
     let short = Operation::Put { value: text("tea"), expires_ms: Some(6001) };
-    let tea = a.does(&short, None);
+    let tea = a.apply(&short, None);
     assert_eq!(values(&a.state.read(6000)), [b"tea"]);
-    assert!(a.state.read(6001).is_nothing() && a.state.read(u64::MAX).is_nothing());
+    assert!(a.state.read(6001).is_absent() && a.state.read(u64::MAX).is_absent());
     assert!(a.state.siblings() == 1 && !a.state.is_tombstone());
-    b.hears(&tea);
-    b.does_seeing(&put("milk"));
-    b.hears(&tea);
+    b.receive(&tea);
+    b.apply_with_context(&put("milk"));
+    b.receive(&tea);
     assert_eq!(values(&b.state.read(6000)), [b"milk"]);
-    // The moment of expiry is part of what replicas compare, the value is not.
+    // The digest covers the expiry but not the payload.
     let digest = |expires_ms, value: &str| {
         let operation = Operation::Put { value: text(value), expires_ms };
-        let stamp = Node::new(1, Kind::Register).stamp(5000, 0);
-        State::unknown(Kind::Register).change(&operation, None, &stamp).unwrap().digest()
+        let stamp = TestReplica::new(1, Kind::Register).stamp(5000, 0);
+        CrdtState::unknown(Kind::Register).change(&operation, None, &stamp).unwrap().digest()
     };
     assert_eq!(digest(None, "tea"), digest(None, "milk"));
     assert_ne!(digest(None, "tea"), digest(Some(1), "tea"));
 }
 
 #[test]
-fn the_latest_lww_value_wins_and_a_delete_is_one() {
+fn latest_lww_put_or_delete_wins() {
     let (mut a, mut b) = two(Kind::Lww);
-    let tea = a.does(&put("tea"), None); // at 5000
-    b.does(&put("rice"), None);
-    b.does(&put("milk"), None); // at 5001
-    b.hears(&tea);
-    let Reading::Lww(Some(latest)) = b.reads() else { unreachable!() };
+    let tea = a.apply(&put("tea"), None); // at 5000
+    b.apply(&put("rice"), None);
+    b.apply(&put("milk"), None); // at 5001
+    b.receive(&tea);
+    let ReadValue::Lww(Some(latest)) = b.read() else { unreachable!() };
     assert_eq!((&latest.value[..], latest.written_ms), (&b"milk"[..], 5001));
-    let clear = b.does(&Operation::Clear, None);
-    a.hears(&b.state);
-    assert!(a.reads().is_nothing() && a.state.is_tombstone() && a.state.siblings() == 0);
+    let clear = b.apply(&Operation::Clear, None);
+    a.receive(&b.state);
+    assert!(a.read().is_absent() && a.state.is_tombstone() && a.state.siblings() == 0);
     assert!(clear.is_tombstone());
 }
 
@@ -219,121 +219,118 @@ fn the_latest_lww_value_wins_and_a_delete_is_one() {
 #[test]
 fn a_repeated_session_increment_counts_once_anywhere_and_late() {
     let (mut a, mut b) = two(Kind::Counter);
-    a.does(&session(1, 1, 5), None);
-    b.does(&session(1, 1, 5), None); // repeated elsewhere
-    let late = b.does(&session(1, 2, 12), None);
-    b.does(&session(2, 1, -20), None);
-    b.does(&session(2, 2, -25), None);
-    a.hears(&b.state);
-    a.does(&session(1, 1, 5), None); // and again, after the next one
-    a.hears(&late);
-    assert_eq!(a.reads(), Reading::Counter(-13));
+    a.apply(&session(1, 1, 5), None);
+    b.apply(&session(1, 1, 5), None); // repeated elsewhere
+    let late = b.apply(&session(1, 2, 12), None);
+    b.apply(&session(2, 1, -20), None);
+    b.apply(&session(2, 2, -25), None);
+    a.receive(&b.state);
+    a.apply(&session(1, 1, 5), None); // and again, after the next one
+    a.receive(&late);
+    assert_eq!(a.read(), ReadValue::Counter(-13));
 }
 
-/// Whoever hears of the reset first does not come out negative, and what the resetter had not seen
-/// stays.
+/// A replica that receives the reset first does not go negative, and concurrent increments survive.
 #[test]
-fn a_reset_takes_what_the_resetter_saw() {
+fn reset_removes_only_observed_increments() {
     let (mut a, mut b) = two(Kind::Counter);
-    let first = a.does(&session(1, 1, 5), None);
-    b.does(&session(1, 2, 7), None);
-    let reset = a.does(&Operation::Clear, None);
+    let first = a.apply(&session(1, 1, 5), None);
+    b.apply(&session(1, 2, 7), None);
+    let reset = a.apply(&Operation::Clear, None);
     assert!(a.state.is_tombstone());
-    let mut c = Node::new(3, Kind::Counter);
-    c.hears(&reset);
-    assert_eq!(c.reads(), Reading::Counter(0));
-    c.hears(&first);
-    assert_eq!(c.reads(), Reading::Counter(0));
-    c.hears(&b.state);
-    assert_eq!(c.reads(), Reading::Counter(2));
-    assert!(!c.reads().is_nothing() && !c.state.is_tombstone());
+    let mut c = TestReplica::new(3, Kind::Counter);
+    c.receive(&reset);
+    assert_eq!(c.read(), ReadValue::Counter(0));
+    c.receive(&first);
+    assert_eq!(c.read(), ReadValue::Counter(0));
+    c.receive(&b.state);
+    assert_eq!(c.read(), ReadValue::Counter(2));
+    assert!(!c.read().is_absent() && !c.state.is_tombstone());
 }
 
-/// The second reset finds nothing to reset at its coordinator, but elsewhere the first one was never
-/// heard of.
+/// The second reset changes nothing at its coordinator, but another replica missed the first.
 #[test]
-fn a_reset_resets_what_was_reset_before() {
+fn repeated_reset_reaches_replica_that_missed_the_first() {
     let (mut a, mut b) = two(Kind::Counter);
-    b.hears(&a.does(&session(1, 1, 5), None));
-    a.does(&Operation::Clear, None);
-    b.hears(&a.does(&Operation::Clear, None));
-    assert_eq!(b.reads(), Reading::Counter(0));
+    b.receive(&a.apply(&session(1, 1, 5), None));
+    a.apply(&Operation::Clear, None);
+    b.receive(&a.apply(&Operation::Clear, None));
+    assert_eq!(b.read(), ReadValue::Counter(0));
     let (mut a, mut b) = two(Kind::Map);
-    b.hears(&a.does(&update("mood", Kind::Lww, put("good")), None));
-    a.does(&without("mood", Kind::Lww), None);
-    b.hears(&a.does(&without("mood", Kind::Lww), None));
-    assert!(b.reads().is_nothing());
+    b.receive(&a.apply(&update("mood", Kind::Lww, put("good")), None));
+    a.apply(&without("mood", Kind::Lww), None);
+    b.receive(&a.apply(&without("mood", Kind::Lww), None));
+    assert!(b.read().is_absent());
 }
 
-/// One coordinator makes one session of all that it is asked without one, also if it does other
-/// things between.
+/// Other operations in between do not break the chain.
 #[test]
 fn increments_without_a_session_form_one_chain_per_coordinator() {
-    let mut a = Node::new(1, Kind::Counter);
-    a.does(&once(1), None);
+    let mut a = TestReplica::new(1, Kind::Counter);
+    a.apply(&once(1), None);
     let length = a.state.encode().len();
     for _ in 0..20 {
-        a.does(&once(1), None);
-        a.does(&session(1, 1, 5), None);
+        a.apply(&once(1), None);
+        a.apply(&session(1, 1, 5), None);
     }
-    assert_eq!(a.reads(), Reading::Counter(26));
+    assert_eq!(a.read(), ReadValue::Counter(26));
     assert!(a.state.encode().len() < length + 25, "two sessions");
 }
 
-/// A node that has lost its memory, but not its lease, begins a new chain; when the old one comes
-/// back from elsewhere both count.
+/// A node that has lost its record but not its counter reservation starts a new chain. Both chains
+/// count after a merge.
 #[test]
-fn a_chain_is_not_continued_by_someone_who_may_have_forgotten() {
+fn chain_is_not_extended_after_data_loss() {
     let (mut a, mut b) = two(Kind::Counter);
-    b.hears(&a.does(&once(1), None));
-    b.hears(&a.does(&once(2), None));
-    a.state = State::unknown(Kind::Counter);
+    b.receive(&a.apply(&once(1), None));
+    b.receive(&a.apply(&once(2), None));
+    a.state = CrdtState::unknown(Kind::Counter);
     let stamp = a.stamp(5000, 0);
-    let alone = Stamp { event: Event::alone(a.actor, a.counter), ..stamp };
+    let alone = WriteStamp { event: DotEvent::single(a.actor, a.counter), ..stamp };
     let delta = a.state.change(&once(4), None, &alone).unwrap();
-    b.hears(&delta);
-    assert_eq!(b.reads(), Reading::Counter(7));
-    // It hears of the first link again but not of the second, and must not continue from it.
-    let mut c = Node::new(3, Kind::Counter);
-    c.hears(&b.state);
-    let mut again = Node { counter: 9, ..Node::new(1, Kind::Counter) };
-    let first = Node::new(1, Kind::Counter).does(&once(1), None);
-    again.hears(&first);
-    let alone = Stamp { event: Event::alone(again.actor, 10), ..alone };
+    b.receive(&delta);
+    assert_eq!(b.read(), ReadValue::Counter(7));
+    // The node regains the first link but not the second, and must not extend the chain.
+    let mut c = TestReplica::new(3, Kind::Counter);
+    c.receive(&b.state);
+    let mut again = TestReplica { counter: 9, ..TestReplica::new(1, Kind::Counter) };
+    let first = TestReplica::new(1, Kind::Counter).apply(&once(1), None);
+    again.receive(&first);
+    let alone = WriteStamp { event: DotEvent::single(again.actor, 10), ..alone };
     let delta = again.state.change(&once(8), None, &alone).unwrap();
-    c.hears(&delta);
-    assert_eq!(c.reads(), Reading::Counter(15));
+    c.receive(&delta);
+    assert_eq!(c.read(), ReadValue::Counter(15));
 }
 
 #[test]
 fn a_counter_never_wraps() {
-    let mut a = Node::new(1, Kind::Counter);
-    a.does(&once(i64::MAX), None);
-    assert_eq!(a.refuses(&once(1)), Refused::CounterOverflow);
-    assert_eq!(a.refuses(&session(1, 1, 1)), Refused::CounterOverflow);
-    a.does(&session(1, 1, -1), None);
-    a.does(&session(1, 2, 0), None);
-    assert_eq!(a.refuses(&session(1, 3, 1)), Refused::CounterOverflow);
-    // Two sides may pass the limit together; from there only the way back is open.
-    let mut b = Node::new(2, Kind::Counter);
-    b.does(&once(2), None);
-    b.hears(&a.state);
-    assert_eq!(b.reads(), Reading::Counter(i128::from(i64::MAX) + 2));
-    assert_eq!(b.refuses(&once(1)), Refused::CounterOverflow);
-    b.does(&once(-1), None);
-    b.does(&Operation::Clear, None);
-    assert_eq!(b.reads(), Reading::Counter(0));
+    let mut a = TestReplica::new(1, Kind::Counter);
+    a.apply(&once(i64::MAX), None);
+    assert_eq!(a.rejection(&once(1)), ChangeError::CounterOverflow);
+    assert_eq!(a.rejection(&session(1, 1, 1)), ChangeError::CounterOverflow);
+    a.apply(&session(1, 1, -1), None);
+    a.apply(&session(1, 2, 0), None);
+    assert_eq!(a.rejection(&session(1, 3, 1)), ChangeError::CounterOverflow);
+    // A merge may exceed the limit. Only changes towards the valid range are then accepted.
+    let mut b = TestReplica::new(2, Kind::Counter);
+    b.apply(&once(2), None);
+    b.receive(&a.state);
+    assert_eq!(b.read(), ReadValue::Counter(i128::from(i64::MAX) + 2));
+    assert_eq!(b.rejection(&once(1)), ChangeError::CounterOverflow);
+    b.apply(&once(-1), None);
+    b.apply(&Operation::Clear, None);
+    assert_eq!(b.read(), ReadValue::Counter(0));
 }
 
 #[test]
 fn a_max_keeps_its_greatest_value() {
     let (mut a, mut b) = two(Kind::Max);
-    assert!(a.reads().is_nothing());
-    a.does(&Operation::Raise(-7), None);
-    b.does(&Operation::Raise(-9), None);
-    b.hears(&a.state);
-    assert_eq!(b.reads(), Reading::Max(Some(-7)));
-    assert_eq!(a.refuses(&Operation::Clear), Refused::MaxKeepsItsValue);
+    assert!(a.read().is_absent());
+    a.apply(&Operation::Raise(-7), None);
+    b.apply(&Operation::Raise(-9), None);
+    b.receive(&a.state);
+    assert_eq!(b.read(), ReadValue::Max(Some(-7)));
+    assert_eq!(a.rejection(&Operation::Clear), ChangeError::MaxNotRemovable);
 }
 
 // --- Flags and sets ------------------------------------------------------------------------------
@@ -341,92 +338,90 @@ fn a_max_keeps_its_greatest_value() {
 #[test]
 fn enabling_wins_over_a_concurrent_disabling() {
     let (mut a, mut b) = two(Kind::Flag);
-    let on = a.does(&Operation::Enable, None);
-    b.hears(&on);
-    let off = b.does_seeing(&Operation::Disable);
-    assert_eq!(b.reads(), Reading::Flag(false));
+    let on = a.apply(&Operation::Enable, None);
+    b.receive(&on);
+    let off = b.apply_with_context(&Operation::Disable);
+    assert_eq!(b.read(), ReadValue::Flag(false));
     assert!(b.state.is_tombstone());
-    a.does(&Operation::Enable, None);
-    a.hears(&off);
-    b.hears(&a.state);
-    assert_eq!((a.reads(), b.reads()), (Reading::Flag(true), Reading::Flag(true)));
+    a.apply(&Operation::Enable, None);
+    a.receive(&off);
+    b.receive(&a.state);
+    assert_eq!((a.read(), b.read()), (ReadValue::Flag(true), ReadValue::Flag(true)));
     assert_eq!(a.state, b.state);
 }
 
-/// And it spares other elements altogether, also those that came in the same change.
+/// Other elements are unaffected, even those added by the same event.
 #[test]
 fn removing_an_element_spares_a_concurrent_addition_of_it() {
     let (mut a, mut b) = two(Kind::Set);
-    b.hears(&a.does(&add(&["tea", "milk", "tea"]), None));
-    let gone = b.does_seeing(&remove(&["tea", "rice"]));
+    b.receive(&a.apply(&add(&["tea", "milk", "tea"]), None));
+    let gone = b.apply_with_context(&remove(&["tea", "rice"]));
     assert_eq!(elements(&b), ["milk"]);
-    let again = a.does(&add(&["tea"]), None);
-    b.hears(&again);
-    a.hears(&gone);
+    let again = a.apply(&add(&["tea"]), None);
+    b.receive(&again);
+    a.receive(&gone);
     assert_eq!((elements(&a), elements(&b)), (vec![text("milk"), text("tea")], elements(&a)));
     assert_eq!(a.state, b.state);
 }
 
-/// Tea is added everywhere, and again at one node, which then removes it; the message about the
-/// second addition is lost with that node. A removal that only listed the dots alive at its
-/// coordinator (the second addition's) would leave the first one standing everywhere else, although
-/// the client had seen it, and the others had acknowledged the removal.
+/// An element is added everywhere, then re-added and removed at one node, and the second addition
+/// is lost. A removal that listed only the coordinator's live dots would leave the first addition
+/// on the other replicas, although the client had seen it and they acknowledged the removal.
 #[test]
-fn a_removal_takes_what_was_replaced_too() {
+fn removal_also_covers_replaced_dots() {
     let (mut a, mut b) = two(Kind::Set);
-    b.hears(&a.does(&add(&["tea", "milk"]), None));
-    let lost = a.does(&add(&["tea"]), None);
-    b.hears(&a.does_seeing(&remove(&["tea"])));
+    b.receive(&a.apply(&add(&["tea", "milk"]), None));
+    let lost = a.apply(&add(&["tea"]), None);
+    b.receive(&a.apply_with_context(&remove(&["tea"])));
     assert_eq!(elements(&b), ["milk"]);
-    assert!(!b.state.context().covers(lost.context()), "it was never heard of");
-    // Should it turn up after all, it does no harm, and nothing is left of the episode.
-    b.hears(&lost);
+    assert!(!b.state.context().covers(lost.context()), "it never arrived");
+    // If it arrives late, it has no effect and the extra context is dropped.
+    b.receive(&lost);
     assert_eq!(b.state, a.state);
     assert_eq!(elements(&b), ["milk"]);
 }
 
-/// A removal heard of before the addition that it removes: the addition's other element arrives all
-/// the same.
+/// The other element of the late addition is still added.
 #[test]
-fn a_removal_may_come_before_what_it_removes() {
+fn removal_may_arrive_before_the_addition() {
     let (mut a, mut b) = two(Kind::Set);
-    let added = a.does(&add(&["tea", "milk"]), None);
-    let removed = a.does(&remove(&["tea"]), None);
-    b.hears(&removed);
+    let added = a.apply(&add(&["tea", "milk"]), None);
+    let removed = a.apply(&remove(&["tea"]), None);
+    b.receive(&removed);
     assert!(elements(&b).is_empty() && b.state.is_tombstone());
-    b.hears(&added);
+    b.receive(&added);
     assert_eq!(elements(&b), ["milk"]);
     assert_eq!(b.state.encode(), a.state.encode());
 }
 
 #[test]
-fn clearing_a_set_takes_what_was_seen() {
+fn clearing_a_set_removes_only_observed_elements() {
     let (mut a, mut b) = two(Kind::Set);
-    a.does(&add(&["tea"]), None);
+    a.apply(&add(&["tea"]), None);
     let seen = a.state.context().clone();
-    a.does(&add(&["milk"]), None);
-    let clear = a.does(&Operation::Clear, Some(&seen));
+    a.apply(&add(&["milk"]), None);
+    let clear = a.apply(&Operation::Clear, Some(&seen));
     assert_eq!(elements(&a), ["milk"]);
-    b.does(&add(&["rice"]), None);
-    b.hears(&clear);
+    b.apply(&add(&["rice"]), None);
+    b.receive(&clear);
     assert_eq!(elements(&b), ["rice"]);
-    b.hears(&a.state);
+    b.receive(&a.state);
     assert_eq!(elements(&b), ["milk", "rice"]);
 }
 
-/// An element that is added over and over has one dot, and the bytes on the wire are few.
+/// A repeatedly added element keeps one dot, so its deltas stay small.
 #[test]
 fn a_change_of_a_large_set_is_small() {
-    let mut a = Node::new(1, Kind::Set);
+    let mut a = TestReplica::new(1, Kind::Set);
     let names: Vec<String> = (0..999).map(|number| format!("{number:0100}")).collect();
-    a.does(&add(&names.iter().map(String::as_str).collect::<Vec<_>>()), None);
-    let delta = a.does(&add(&["new"]), None);
+    a.apply(&add(&names.iter().map(String::as_str).collect::<Vec<_>>()), None);
+    let delta = a.apply(&add(&["new"]), None);
     assert!(delta.encode().len() < 30, "{}", delta.encode().len());
     for _ in 0..20 {
-        let delta = a.does(&add(&[&names[5]]), None);
+        let delta = a.apply(&add(&[&names[5]]), None);
         assert!(delta.encode().len() < 240, "{}", delta.encode().len());
     }
-    let delta = a.does_seeing(&remove(&[&names[7]]));
+    let delta = a.apply_with_context(&remove(&[&names[7]]));
     assert!(delta.encode().len() < 140, "{}", delta.encode().len());
     assert!(a.state.encode().len() < 999 * 107);
     assert_eq!(elements(&a).len(), 999);
@@ -434,7 +429,7 @@ fn a_change_of_a_large_set_is_small() {
 
 // --- Maps ----------------------------------------------------------------------------------------
 
-/// Reset-remove: what was seen of a field is gone, what was done to it meanwhile survives.
+/// Reset-remove semantics: observed updates are removed and concurrent ones survive.
 #[test]
 fn removing_a_field_spares_concurrent_updates_of_it() {
     let (mut a, mut b) = two(Kind::Map);
@@ -446,7 +441,7 @@ fn removing_a_field_spares_concurrent_updates_of_it() {
         change("on", Kind::Flag, Operation::Enable),
         change("deep", Kind::Map, update("tags", Kind::Set, add(&["x"]))),
     ]);
-    b.hears(&a.does(&everything, None));
+    b.receive(&a.apply(&everything, None));
     let names = [
         ("name", Kind::Register),
         ("mood", Kind::Lww),
@@ -455,121 +450,120 @@ fn removing_a_field_spares_concurrent_updates_of_it() {
         ("on", Kind::Flag),
         ("deep", Kind::Map),
     ];
-    let removals: Vec<State> =
-        names.iter().map(|(name, kind)| a.does_seeing(&without(name, *kind))).collect();
-    assert!(a.reads().is_nothing() && a.state.is_tombstone());
+    let removals: Vec<CrdtState> =
+        names.iter().map(|(name, kind)| a.apply_with_context(&without(name, *kind))).collect();
+    assert!(a.read().is_absent() && a.state.is_tombstone());
 
-    // Meanwhile, elsewhere.
-    b.does(&update("tags", Kind::Set, add(&["z"])), None);
-    b.does(&update("hits", Kind::Counter, session(1, 2, 7)), None);
-    b.does(&update("deep", Kind::Map, update("on", Kind::Flag, Operation::Enable)), None);
+    // Concurrent updates on the other replica.
+    b.apply(&update("tags", Kind::Set, add(&["z"])), None);
+    b.apply(&update("hits", Kind::Counter, session(1, 2, 7)), None);
+    b.apply(&update("deep", Kind::Map, update("on", Kind::Flag, Operation::Enable)), None);
     for removal in removals.iter().rev() {
-        b.hears(removal);
+        b.receive(removal);
     }
     for node in [&b, &{
-        a.hears(&b.state);
+        a.receive(&b.state);
         a
     }] {
-        assert_eq!(shown(node, "tags", Kind::Set), Some(Reading::Set(vec![text("z")])));
-        assert_eq!(shown(node, "hits", Kind::Counter), Some(Reading::Counter(2)));
-        let on = Field { name: text("on"), kind: Kind::Flag };
-        let deep = Reading::Map(vec![(on, Reading::Flag(true))]);
-        assert_eq!(shown(node, "deep", Kind::Map), Some(deep));
+        assert_eq!(field_value(node, "tags", Kind::Set), Some(ReadValue::Set(vec![text("z")])));
+        assert_eq!(field_value(node, "hits", Kind::Counter), Some(ReadValue::Counter(2)));
+        let on = MapField { name: text("on"), kind: Kind::Flag };
+        let deep = ReadValue::Map(vec![(on, ReadValue::Flag(true))]);
+        assert_eq!(field_value(node, "deep", Kind::Map), Some(deep));
         for (name, kind) in [names[0], names[1], names[4]] {
-            assert_eq!(shown(node, name, kind), None);
+            assert_eq!(field_value(node, name, kind), None);
         }
     }
 }
 
-/// An update touches two fields in one event. Removing one of them first, then hearing of the
-/// update: the other half arrives, and until then nobody claims to know the update.
+/// One event updates two fields, and the removal of one field arrives first. The other field is
+/// still updated, and the context does not claim the event before it arrives.
 #[test]
-fn half_of_an_update_may_be_gone_before_it_arrives() {
+fn field_removal_may_arrive_before_a_multi_field_update() {
     let (mut a, mut b) = two(Kind::Map);
-    let both = a.does(
+    let both = a.apply(
         &Operation::Update(vec![
             change("tags", Kind::Set, add(&["x"])),
             change("hits", Kind::Counter, once(1)),
         ]),
         None,
     );
-    let removal = a.does_seeing(&without("tags", Kind::Set));
-    b.hears(&removal);
+    let removal = a.apply_with_context(&without("tags", Kind::Set));
+    b.receive(&removal);
     assert!(!b.state.context().covers(both.context()));
-    b.hears(&both);
-    assert_eq!(shown(&b, "tags", Kind::Set), None);
-    assert_eq!(shown(&b, "hits", Kind::Counter), Some(Reading::Counter(1)));
+    b.receive(&both);
+    assert_eq!(field_value(&b, "tags", Kind::Set), None);
+    assert_eq!(field_value(&b, "hits", Kind::Counter), Some(ReadValue::Counter(1)));
     assert_eq!(a.state, b.state);
 }
 
 #[test]
-fn a_register_in_a_map_is_replaced_as_far_as_it_was_seen() {
+fn put_to_register_field_replaces_only_observed_values() {
     let (mut a, mut b) = two(Kind::Map);
     let name = |value| update("name", Kind::Register, put(value));
-    b.hears(&a.does(&name("Ann"), None));
-    a.does_seeing(&name("Bob"));
-    b.does(&name("Cid"), None); // said nothing: replaces what the coordinator knows
-    b.hears(&a.state);
-    assert_eq!(values(&shown(&b, "name", Kind::Register).unwrap()), [b"Bob", b"Cid"]);
-    let (seen, nothing) = (b.state.context().clone(), Context::new());
-    b.does(&name("Dan"), Some(&nothing));
-    assert_eq!(values(&shown(&b, "name", Kind::Register).unwrap()).len(), 3);
-    b.does(&name("Eve"), Some(&seen));
-    assert_eq!(values(&shown(&b, "name", Kind::Register).unwrap()), [b"Dan", b"Eve"]);
+    b.receive(&a.apply(&name("Ann"), None));
+    a.apply_with_context(&name("Bob"));
+    b.apply(&name("Cid"), None); // no context: replaces the coordinator's values
+    b.receive(&a.state);
+    assert_eq!(values(&field_value(&b, "name", Kind::Register).unwrap()), [b"Bob", b"Cid"]);
+    let (seen, nothing) = (b.state.context().clone(), CausalContext::new());
+    b.apply(&name("Dan"), Some(&nothing));
+    assert_eq!(values(&field_value(&b, "name", Kind::Register).unwrap()).len(), 3);
+    b.apply(&name("Eve"), Some(&seen));
+    assert_eq!(values(&field_value(&b, "name", Kind::Register).unwrap()), [b"Dan", b"Eve"]);
 }
 
-/// The latest value of an lww field that the remover had not seen stays.
 #[test]
-fn removing_an_lww_field_spares_what_was_not_seen() {
-    let mut a = Node::new(1, Kind::Map);
-    a.does(&update("mood", Kind::Lww, put("good")), None);
+fn removing_an_lww_field_keeps_an_unobserved_value() {
+    let mut a = TestReplica::new(1, Kind::Map);
+    a.apply(&update("mood", Kind::Lww, put("good")), None);
     let seen = a.state.context().clone();
-    a.does(&update("mood", Kind::Lww, put("better")), None);
-    a.does(&without("mood", Kind::Lww), Some(&seen));
-    assert!(shown(&a, "mood", Kind::Lww).is_some());
-    a.does_seeing(&without("mood", Kind::Lww));
-    assert_eq!(shown(&a, "mood", Kind::Lww), None);
+    a.apply(&update("mood", Kind::Lww, put("better")), None);
+    a.apply(&without("mood", Kind::Lww), Some(&seen));
+    assert!(field_value(&a, "mood", Kind::Lww).is_some());
+    a.apply_with_context(&without("mood", Kind::Lww));
+    assert_eq!(field_value(&a, "mood", Kind::Lww), None);
 }
 
 #[test]
-fn same_name_two_kinds_two_fields() {
-    let mut a = Node::new(1, Kind::Map);
-    a.does(&update("x", Kind::Flag, Operation::Enable), None);
-    a.does(&update("x", Kind::Max, Operation::Raise(3)), None);
-    assert_eq!(shown(&a, "x", Kind::Flag), Some(Reading::Flag(true)));
-    assert_eq!(shown(&a, "x", Kind::Max), Some(Reading::Max(Some(3))));
+fn same_name_with_two_kinds_is_two_fields() {
+    let mut a = TestReplica::new(1, Kind::Map);
+    a.apply(&update("x", Kind::Flag, Operation::Enable), None);
+    a.apply(&update("x", Kind::Max, Operation::Raise(3)), None);
+    assert_eq!(field_value(&a, "x", Kind::Flag), Some(ReadValue::Flag(true)));
+    assert_eq!(field_value(&a, "x", Kind::Max), Some(ReadValue::Max(Some(3))));
 }
 
 #[test]
-fn clearing_a_map_takes_what_was_seen_everywhere_in_it() {
+fn clearing_a_map_removes_observed_updates_at_every_depth() {
     let (mut a, mut b) = two(Kind::Map);
     let deep = |operation| update("deep", Kind::Map, operation);
-    b.hears(&a.does(&deep(update("tags", Kind::Set, add(&["x"]))), None));
-    b.hears(&a.does(&update("hits", Kind::Counter, once(5)), None));
-    let gone = b.does_seeing(&without("deep", Kind::Map)); // a does not hear of it
-    let clear = b.does_seeing(&Operation::Clear);
-    a.does(&deep(update("tags", Kind::Set, add(&["y"]))), None);
-    a.hears(&clear);
-    assert_eq!(shown(&a, "hits", Kind::Counter), None);
-    let tags = Field { name: text("tags"), kind: Kind::Set };
-    let left = Reading::Map(vec![(tags, Reading::Set(vec![text("y")]))]);
-    assert_eq!(shown(&a, "deep", Kind::Map), Some(left));
-    a.hears(&gone);
-    b.hears(&a.state);
+    b.receive(&a.apply(&deep(update("tags", Kind::Set, add(&["x"]))), None));
+    b.receive(&a.apply(&update("hits", Kind::Counter, once(5)), None));
+    let gone = b.apply_with_context(&without("deep", Kind::Map)); // not delivered to a yet
+    let clear = b.apply_with_context(&Operation::Clear);
+    a.apply(&deep(update("tags", Kind::Set, add(&["y"]))), None);
+    a.receive(&clear);
+    assert_eq!(field_value(&a, "hits", Kind::Counter), None);
+    let tags = MapField { name: text("tags"), kind: Kind::Set };
+    let left = ReadValue::Map(vec![(tags, ReadValue::Set(vec![text("y")]))]);
+    assert_eq!(field_value(&a, "deep", Kind::Map), Some(left));
+    a.receive(&gone);
+    b.receive(&a.state);
     assert_eq!(a.state, b.state);
 }
 
-/// Not alone, and not with the map that it lies in.
+/// This applies both to the field and to the map that contains it.
 #[test]
 fn a_max_in_a_map_cannot_be_removed() {
-    let mut a = Node::new(1, Kind::Map);
-    a.does(&update("deep", Kind::Map, update("best", Kind::Max, Operation::Raise(3))), None);
+    let mut a = TestReplica::new(1, Kind::Map);
+    a.apply(&update("deep", Kind::Map, update("best", Kind::Max, Operation::Raise(3))), None);
     for operation in [
         Operation::Clear,
         without("deep", Kind::Map),
         update("deep", Kind::Map, without("best", Kind::Max)),
         update("deep", Kind::Map, update("best", Kind::Max, Operation::Clear)),
     ] {
-        assert_eq!(a.refuses(&operation), Refused::MaxKeepsItsValue);
+        assert_eq!(a.rejection(&operation), ChangeError::MaxNotRemovable);
     }
 }

@@ -1,44 +1,44 @@
-//! Three replicas, three writes, *all* orders: whatever order writes and deliveries come in, all
-//! replicas end up equal, and equal to what the plain rule says must be alive.
+//! Checks *all* orders of three writes and their deliveries to three replicas. The replicas must
+//! converge on the oracle's values.
 //!
-//! The plain rule (the oracle): a write is alive unless a write is known that had seen it. It is
-//! kept as sets of write numbers, without dots, contexts or intervals.
+//! In the oracle, a write is live unless a known write had seen it. It uses plain sets of write
+//! numbers, without dots or contexts.
 
-use atoll_antientropy::{Actor, Context, DotNote, Kind, Standing, State};
+use atoll_antientropy::{Actor, ActorState, CausalContext, CrdtState, DotNote, Kind};
 use bytes::Bytes;
 
 const REPLICAS: usize = 3;
 const WRITES: usize = 3;
 const VALUES: [&str; WRITES] = ["first", "second", "third"];
 
-/// One world to run through: what the three clients do.
+/// The writes of the three clients.
 #[derive(Clone, Copy, Debug)]
-struct Plan {
+struct WritePlan {
     /// Which replica coordinates each write.
     coordinator: [usize; WRITES],
-    /// Whether the client has read there just before, or writes blindly.
+    /// True if the client first reads at the coordinator, false for a blind write.
     reads_first: [bool; WRITES],
-    /// Put or delete.
+    /// True for a put, false for a delete.
     puts: [bool; WRITES],
 }
 
-/// A point on the way.
+/// The state of the replicas at one point of an execution.
 #[derive(Clone)]
-struct World {
-    records: [State; REPLICAS],
+struct DeliveryModel {
+    records: [CrdtState; REPLICAS],
     notes: [Option<DotNote>; REPLICAS],
-    /// Made so far, with what each had seen (a set of write numbers, as bits).
-    deltas: Vec<(State, u8)>,
-    /// Truly known at each replica: a set of write numbers, as bits.
+    /// The deltas so far, each with a bit mask of the writes that it had seen.
+    deltas: Vec<(CrdtState, u8)>,
+    /// A bit mask of the writes that each replica really knows.
     truth: [u8; REPLICAS],
-    /// Delivered so far: (write, replica), as bits.
+    /// A bit mask of the (write, replica) pairs delivered so far.
     delivered: u16,
 }
 
-impl Default for World {
-    fn default() -> World {
-        World {
-            records: std::array::from_fn(|_| State::unknown(Kind::Register)),
+impl Default for DeliveryModel {
+    fn default() -> DeliveryModel {
+        DeliveryModel {
+            records: std::array::from_fn(|_| CrdtState::unknown(Kind::Register)),
             notes: Default::default(),
             deltas: Default::default(),
             truth: Default::default(),
@@ -47,28 +47,28 @@ impl Default for World {
     }
 }
 
-impl World {
-    fn write(&mut self, plan: &Plan) {
+impl DeliveryModel {
+    fn write(&mut self, plan: &WritePlan) {
         let number = self.deltas.len();
         let at = plan.coordinator[number];
         let (seen, truly_seen) = match plan.reads_first[number] {
             true => (self.records[at].context().clone(), self.truth[at]),
-            false => (Context::new(), 0),
+            false => (CausalContext::new(), 0),
         };
-        let standing =
-            Standing { actor: Actor::new(at as u32, 0), unclean_starts: 0, role_changes: 0 };
-        let counter = 10 * (number as u64 + 1); // other keys took those between
-        let (event, note) = standing.event(self.notes[at].as_ref(), counter);
+        let actor_state =
+            ActorState { actor: Actor::new(at as u32, 0), unclean_starts: 0, role_changes: 0 };
+        let counter = 10 * (number as u64 + 1); // other keys used the counters in between
+        let (event, note) = actor_state.event(self.notes[at].as_ref(), counter);
         let delta = match plan.puts[number] {
-            true => State::put(&seen, event, Bytes::from(VALUES[number])),
-            false => State::delete(&seen, event),
+            true => CrdtState::put(&seen, event, Bytes::from(VALUES[number])),
+            false => CrdtState::delete(&seen, event),
         };
         self.notes[at] = Some(note);
         self.deltas.push((delta, truly_seen));
         self.deliver(number, at, plan);
     }
 
-    fn deliver(&mut self, number: usize, to: usize, plan: &Plan) {
+    fn deliver(&mut self, number: usize, to: usize, plan: &WritePlan) {
         let (delta, truly_seen) = self.deltas[number].clone();
         self.records[to].join(delta);
         self.truth[to] |= truly_seen | 1 << number;
@@ -76,8 +76,8 @@ impl World {
         self.compare(to, plan);
     }
 
-    /// The values of a replica are exactly those that the plain rule says.
-    fn compare(&self, at: usize, plan: &Plan) {
+    /// Asserts that a replica's values match the oracle.
+    fn compare(&self, at: usize, plan: &WritePlan) {
         let known = |number: &usize| self.truth[at] & (1 << number) != 0;
         let had_seen = |number: usize| self.deltas[number].1;
         let seen =
@@ -87,13 +87,12 @@ impl World {
             .map(|number| VALUES[number].as_bytes());
         let mut values: Vec<&[u8]> =
             self.records[at].values().map(|(_, value)| &value[..]).collect();
-        values.sort_unstable(); // first, second, third: the alphabet agrees
+        values.sort_unstable(); // the values are in alphabetical order
         assert!(values.iter().copied().eq(expected), "{plan:?}: replica {at} shows {values:?}");
     }
 
-    /// Goes every way from here: the next write, or any delivery that is due. Returns how many ways
-    /// there were.
-    fn explore(&self, plan: &Plan) -> u64 {
+    /// Explores every possible next write or delivery. Returns the number of executions.
+    fn explore(&self, plan: &WritePlan) -> u64 {
         let mut ways = 0;
         if self.deltas.len() < WRITES {
             let mut next = self.clone();
@@ -110,15 +109,15 @@ impl World {
             }
         }
         if ways == 0 {
-            self.clone().at_the_end(plan);
+            self.clone().check_convergence(plan);
             return 1;
         }
         ways
     }
 
-    /// All replicas are equal, and stay so when every delta comes a second time, and the whole
-    /// record of another.
-    fn at_the_end(mut self, plan: &Plan) {
+    /// Asserts that all replicas are equal, and that redelivering deltas or full records changes
+    /// nothing.
+    fn check_convergence(mut self, plan: &WritePlan) {
         let [a, b, c] = &self.records;
         assert!(a == b && b == c, "{plan:?}: {a:?} {b:?} {c:?}");
         let bytes = a.encode();
@@ -134,9 +133,8 @@ impl World {
     }
 }
 
-/// Every choice of coordinators (up to renaming of replicas), of reading or not, of putting or
-/// deleting; for each of these the 2,240 orders in which three writes and their six deliveries can
-/// happen.
+/// For every choice of coordinators (up to symmetry), blind or read-first writes, and puts or
+/// deletes, checks all 2,240 orders of three writes and six deliveries.
 #[test]
 fn all_orders_of_three_writes_end_equal() {
     let coordinators = [[0, 0, 0], [0, 0, 1], [0, 1, 0], [0, 1, 1], [0, 1, 2]];
@@ -144,24 +142,26 @@ fn all_orders_of_three_writes_end_equal() {
     for coordinator in coordinators {
         for (second_reads, third_reads) in both.map(|a| both.map(|b| (a, b))).concat() {
             for (second_puts, third_puts) in both.map(|a| both.map(|b| (a, b))).concat() {
-                let plan = Plan {
+                let plan = WritePlan {
                     coordinator,
                     reads_first: [false, second_reads, third_reads], // nothing to read yet
                     puts: [true, second_puts, third_puts],
                 };
-                assert_eq!(World::default().explore(&plan), 2240);
+                assert_eq!(DeliveryModel::default().explore(&plan), 2240);
             }
         }
     }
 }
 
-/// The same three deltas at one replica, delivered up to two times more than needed, in every order
-/// there is.
+/// Delivers three deltas to one replica in every order, with up to two duplicates.
 #[test]
 fn all_orders_with_duplicates_end_equal() {
-    let plan =
-        Plan { coordinator: [0, 0, 1], reads_first: [false, true, false], puts: [true; WRITES] };
-    let mut made = World::default();
+    let plan = WritePlan {
+        coordinator: [0, 0, 1],
+        reads_first: [false, true, false],
+        puts: [true; WRITES],
+    };
+    let mut made = DeliveryModel::default();
     (0..WRITES).for_each(|_| made.write(&plan));
     for deliveries in WRITES as u32..=5 {
         for order in 0..WRITES.pow(deliveries) {

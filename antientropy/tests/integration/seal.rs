@@ -1,16 +1,17 @@
-//! Context tokens: good for their own key, and for nothing else, whatever is done to their bytes.
+//! Tests that a context token is valid only for its own key and cannot be tampered with.
 
 use atoll_antientropy::{
-    Actor, COUNTER_MAX, Context, ContextToken, Event, INTERVALS_MAX, Secret, TokenError,
+    Actor, COUNTER_MAX, CausalContext, ClusterSecret, ContextToken, DotEvent, INTERVALS_MAX,
+    TokenError,
 };
 use bytes::Bytes;
 
-const SECRET: Secret = Secret([7; 32]);
+const SECRET: ClusterSecret = ClusterSecret([7; 32]);
 const CLUSTER: [u8; 16] = [1; 16];
 const BUCKET: [u8; 16] = [2; 16];
 
-fn context() -> Context {
-    let mut context = Event::alone(Actor::new(1, 0), 4).context();
+fn context() -> CausalContext {
+    let mut context = DotEvent::single(Actor::new(1, 0), 4).context();
     context.add_interval(Actor::new(2, 1), 3, 900);
     context
 }
@@ -19,35 +20,33 @@ fn token() -> ContextToken {
     ContextToken::seal(&SECRET, &CLUSTER, &BUCKET, b"tea", &context())
 }
 
-fn open(bytes: impl Into<Bytes>) -> Result<Context, TokenError> {
+fn open(bytes: impl Into<Bytes>) -> Result<CausalContext, TokenError> {
     ContextToken::from(bytes.into()).open(&SECRET, &CLUSTER, &BUCKET, b"tea")
 }
 
-/// The right place opens it; without the secret one can only look.
+/// `peek` works without the secret.
 #[test]
 fn a_token_opens_for_its_key() {
     assert_eq!(open(token().as_bytes().clone()), Ok(context()));
     assert_eq!(token().peek(), Ok(context()));
-    let nothing = ContextToken::seal(&SECRET, &CLUSTER, &BUCKET, b"", &Context::new());
-    assert_eq!(nothing.open(&SECRET, &CLUSTER, &BUCKET, b""), Ok(Context::new()));
+    let nothing = ContextToken::seal(&SECRET, &CLUSTER, &BUCKET, b"", &CausalContext::new());
+    assert_eq!(nothing.open(&SECRET, &CLUSTER, &BUCKET, b""), Ok(CausalContext::new()));
 }
 
-/// Each mistake has its name.
 #[test]
-fn a_token_opens_nowhere_else() {
-    let check = |secret: &Secret, cluster, bucket, key: &[u8], why| {
-        assert_eq!(token().open(secret, &cluster, &bucket, key), Err(why));
+fn wrong_cluster_key_or_secret_returns_a_specific_error() {
+    let check = |secret: &ClusterSecret, cluster, bucket, key: &[u8], expected| {
+        assert_eq!(token().open(secret, &cluster, &bucket, key), Err(expected));
     };
     check(&SECRET, [9; 16], BUCKET, b"tea", TokenError::OtherCluster);
     check(&SECRET, CLUSTER, BUCKET, b"milk", TokenError::OtherKey);
     check(&SECRET, CLUSTER, BUCKET, b"te", TokenError::OtherKey);
     check(&SECRET, CLUSTER, BUCKET, b"", TokenError::OtherKey);
     check(&SECRET, CLUSTER, [9; 16], b"tea", TokenError::OtherKey);
-    check(&Secret([8; 32]), CLUSTER, BUCKET, b"tea", TokenError::Forged);
+    check(&ClusterSecret([8; 32]), CLUSTER, BUCKET, b"tea", TokenError::Forged);
 }
 
-/// The fingerprints are plain hashes, so anyone can move a context to another key. The tag does not
-/// follow.
+/// The unkeyed fingerprints can be replaced, but the tag then fails to verify.
 #[test]
 fn a_token_with_borrowed_fingerprints_is_forged() {
     let milk = ContextToken::seal(&SECRET, &CLUSTER, &BUCKET, b"milk", &context());
@@ -56,9 +55,8 @@ fn a_token_with_borrowed_fingerprints_is_forged() {
     assert_eq!(open(moved), Err(TokenError::Forged));
 }
 
-/// Every single bit counts: none can be flipped, and no byte cut off or added.
 #[test]
-fn every_bit_is_under_seal() {
+fn any_bit_flip_truncation_or_extension_is_rejected() {
     let good = token().as_bytes().to_vec();
     for bit in 0..good.len() * 8 {
         let mut bad = good.clone();
@@ -81,18 +79,17 @@ fn every_bit_is_under_seal() {
     assert_eq!(open(longer), Err(TokenError::Forged));
 }
 
-/// A context may have as many intervals as the bound says, and not one more; far more is refused by
-/// its length alone.
+/// The interval limit is inclusive, and a much larger token is rejected by its length.
 #[test]
 fn intervals_are_bounded() {
     let check = |intervals: usize, stride: u64, expected: Result<usize, TokenError>| {
-        let mut context = Context::new();
+        let mut context = CausalContext::new();
         for index in 0..intervals as u64 {
-            context.add(&Event::alone(Actor::new(u32::MAX, u32::MAX), 1 + stride * index));
+            context.add(&DotEvent::single(Actor::new(u32::MAX, u32::MAX), 1 + stride * index));
         }
         assert_eq!(context.intervals(), intervals);
         let token = ContextToken::seal(&SECRET, &CLUSTER, &BUCKET, b"tea", &context);
-        let intervals = |context: Context| context.intervals();
+        let intervals = |context: CausalContext| context.intervals();
         assert_eq!(token.peek().map(intervals), expected);
         assert_eq!(open(token.as_bytes().clone()).map(intervals), expected);
     };
@@ -100,8 +97,8 @@ fn intervals_are_bounded() {
     check(INTERVALS_MAX + 1, 2, Err(TokenError::TooLong));
     check(100 * INTERVALS_MAX, 2, Err(TokenError::TooLong));
 
-    // The longest numbers there are: the bound in bytes does not undercut the bound in intervals.
-    let mut widest = Context::new();
+    // Even with the longest numbers, the byte limit allows the maximum number of intervals.
+    let mut widest = CausalContext::new();
     for index in 0..INTERVALS_MAX as u32 {
         widest.add_interval(Actor::new(u32::MAX - index, u32::MAX), COUNTER_MAX / 2, COUNTER_MAX);
     }
@@ -110,6 +107,6 @@ fn intervals_are_bounded() {
 }
 
 #[test]
-fn secrets_are_not_shown() {
+fn secret_is_redacted_in_debug_output() {
     assert_eq!(format!("{SECRET:?}"), "Secret(hidden)");
 }

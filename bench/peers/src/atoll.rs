@@ -1,17 +1,18 @@
-//! Atoll itself, by its own client.
+//! The Atoll driver, which uses the Rust client.
 //!
-//! A put replaces what its worker put before, as an application's would; a key of which the worker knows nothing is read
-//! first. That happens before the first turn, when all keys are written, and after a put whose end is unknown. In a strong bucket
-//! there is one value, and a put replaces it whatever it is.
+//! Like an application, a worker passes the context of its previous put so that the new value
+//! replaces the old one. If it has no context for a key, it reads the key first. That happens
+//! during the preload and after a put with an unknown outcome. A strong bucket has a single value
+//! per key and needs no context.
 
 use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use atoll_client::{Client, ContextToken, Level, Options, Profile, QuorumRequest};
+use atoll_client::{Client, ConsistencyLevel, ContextToken, Options, Profile, QuorumRequest};
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::{Peer, PeerError, Promise, config::level};
+use crate::{PeerError, PeerStore, StoreGuarantee, config::level};
 
 /// The settings of an Atoll cluster. Levels that are not set have the bucket's default.
 #[derive(Debug, Deserialize)]
@@ -21,11 +22,11 @@ pub struct AtollStore {
     pub profile: Option<PathBuf>,
     bucket: Option<String>,
     #[serde(default, deserialize_with = "level")]
-    r: Option<Level>,
+    r: Option<ConsistencyLevel>,
     #[serde(default, deserialize_with = "level")]
-    w: Option<Level>,
+    w: Option<ConsistencyLevel>,
     #[serde(default, deserialize_with = "level")]
-    dw: Option<Level>,
+    dw: Option<ConsistencyLevel>,
     #[serde(default)]
     strict: bool,
 }
@@ -35,8 +36,8 @@ pub(crate) struct Atoll {
     client: Arc<Client>,
     options: Options,
     is_strong: bool,
-    /// What this worker's last puts stand for.
-    seen: HashMap<Box<[u8]>, ContextToken>,
+    /// The context returned by this worker's last put of each key.
+    contexts: HashMap<Box<[u8]>, ContextToken>,
 }
 
 impl Atoll {
@@ -57,44 +58,45 @@ impl Atoll {
             ..Options::default()
         };
         let is_strong = client.is_strong(&options).await?;
-        Ok(Atoll { client, options, is_strong, seen: HashMap::new() })
+        Ok(Atoll { client, options, is_strong, contexts: HashMap::new() })
     }
 }
 
 #[async_trait(?Send)]
-impl Peer for Atoll {
-    async fn another(&self) -> Result<Box<dyn Peer>, PeerError> {
+impl PeerStore for Atoll {
+    async fn open_another(&self) -> Result<Box<dyn PeerStore>, PeerError> {
         let (client, options) = (self.client.clone(), self.options.clone());
-        Ok(Box::new(Atoll { client, options, is_strong: self.is_strong, seen: HashMap::new() }))
+        Ok(Box::new(Atoll { client, options, is_strong: self.is_strong, contexts: HashMap::new() }))
     }
 
-    /// The receipts of a get and a put say what the nodes made of the settings, the bucket's own among them.
-    async fn promise(&mut self) -> Result<Promise, PeerError> {
+    /// Reads the effective quorums, including the bucket's defaults, from the receipts of a get and
+    /// a put.
+    async fn guarantee(&mut self) -> Result<StoreGuarantee, PeerError> {
         let read = self.client.get(PROBE, &self.options).await?;
-        let seen = read.context.as_ref().filter(|_| !self.is_strong);
-        let put = self.client.put(PROBE, Bytes::new(), seen, &self.options).await?;
+        let context = read.context.as_ref().filter(|_| !self.is_strong);
+        let put = self.client.put(PROBE, Bytes::new(), context, &self.options).await?;
         let first = self.client.view().members()[0].id;
         let timeout = self.options.timeout.expect("set when connecting");
         let status = self.client.status(first, timeout).await?;
-        Ok(Promise {
+        Ok(StoreGuarantee {
             version: status.version,
             copies: put.receipt.n.into(),
             acked_by: put.receipt.needed.into(),
             fsynced_by: put.receipt.durable_needed.into(),
             read_from: read.receipt.needed.into(),
-            beside: None,
+            note: None,
         })
     }
 
     async fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), PeerError> {
-        let context = match self.seen.remove(key) {
+        let context = match self.contexts.remove(key) {
             _ if self.is_strong => None,
             Some(context) => Some(context),
             None => self.client.get(key, &self.options).await?.context,
         };
         let stored = self.client.put(key, value, context.as_ref(), &self.options).await?;
         if !self.is_strong {
-            self.seen.insert(key.into(), stored.context);
+            self.contexts.insert(key.into(), stored.context);
         }
         Ok(())
     }
@@ -111,5 +113,5 @@ impl Peer for Atoll {
     }
 }
 
-/// Written to hear what a put stands for.
+/// The key that is written to obtain a receipt.
 const PROBE: &[u8] = b"bench:promise";

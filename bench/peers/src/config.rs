@@ -2,29 +2,29 @@
 
 use std::collections::BTreeSet;
 
-use atoll_bench::{Pace, Run, parse};
-use atoll_client::Level;
+use atoll_bench::{LoadPace, RunSettings, parse};
+use atoll_client::ConsistencyLevel;
 use humantime::parse_duration;
 use serde::{Deserialize, Deserializer, de::Error as _};
 use toml::Value;
 
-use crate::{atoll::AtollStore, cql::CqlStore, etcd::EtcdStore, redis::RedisStore};
+use crate::{atoll::AtollStore, cql::CqlStore, etcd::EtcdStore, redis::RedisPeerSettings};
 
 /// A validated configuration.
 #[derive(Debug)]
 pub struct Config {
-    /// The load of one turn.
-    pub run: Run,
-    /// The number of turns for each store.
+    /// The load of one measurement.
+    pub run: RunSettings,
+    /// The number of measurements for each store.
     pub rounds: u32,
-    /// The stores and their names, in the order of their turns.
-    pub peers: Vec<(String, Store)>,
+    /// The stores and their names, in the order in which they are measured.
+    pub peers: Vec<(String, StoreConfig)>,
 }
 
 /// The address and settings of a store.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
-pub enum Store {
+pub enum StoreConfig {
     /// An Atoll cluster.
     Atoll(AtollStore),
     /// Cassandra or Scylla.
@@ -32,24 +32,24 @@ pub enum Store {
     /// etcd, API version 3.
     Etcd(EtcdStore),
     /// Redis or a compatible server.
-    Redis(RedisStore),
+    Redis(RedisPeerSettings),
 }
 
-impl Store {
+impl StoreConfig {
     /// Returns the value of `kind` in the file.
     pub fn kind(&self) -> &'static str {
         match self {
-            Store::Atoll(_) => "atoll",
-            Store::Cql(_) => "cql",
-            Store::Etcd(_) => "etcd",
-            Store::Redis(_) => "redis",
+            StoreConfig::Atoll(_) => "atoll",
+            StoreConfig::Cql(_) => "cql",
+            StoreConfig::Etcd(_) => "etcd",
+            StoreConfig::Redis(_) => "redis",
         }
     }
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct PeersFile {
     #[serde(default)]
     work: toml::Table,
     #[serde(default)]
@@ -60,17 +60,20 @@ struct File {
 struct PeerTable {
     name: Option<String>,
     #[serde(flatten)]
-    store: Store,
+    store: StoreConfig,
 }
 
 impl Config {
     /// Parses and validates the text of a configuration file.
     pub fn parse(text: &str) -> Result<Config, String> {
-        let file: File = toml::from_str(text).map_err(|error| error.to_string())?;
-        let run = Run { length: std::time::Duration::from_secs(5), ..Run::default() };
+        let file: PeersFile = toml::from_str(text).map_err(|error| error.to_string())?;
+        let run =
+            RunSettings { length: std::time::Duration::from_secs(5), ..RunSettings::default() };
         let mut config = Config { run, rounds: 3, peers: Vec::new() };
         for (name, value) in &file.work {
-            config.set(name, &unquoted(value)).map_err(|why| format!("{name} = {value}: {why}"))?;
+            config
+                .set(name, &unquoted(value))
+                .map_err(|reason| format!("{name} = {value}: {reason}"))?;
         }
         config.run.check().map_err(|error| error.to_string())?;
         let mut names = BTreeSet::new();
@@ -79,7 +82,10 @@ impl Config {
             if !names.insert(name.clone()) {
                 return Err(format!("two peers are called {name}; give each a unique `name`"));
             }
-            if let Store::Redis(RedisStore { wait: Some(_), waitaof: Some(_), .. }) = store {
+            if let StoreConfig::Redis(RedisPeerSettings {
+                wait: Some(_), waitaof: Some(_), ..
+            }) = store
+            {
                 return Err(format!("{name}: `wait` and `waitaof` cannot be used together"));
             }
             config.peers.push((name, store));
@@ -98,7 +104,7 @@ impl Config {
             "value" => run.value_bytes = parse::bytes(value)?,
             "reads" => run.read_ratio = value.parse()?,
             "dist" => run.distribution = parse::distribution(value)?,
-            "concurrency" => run.pace = Pace::Closed(Some(value.parse()?)),
+            "concurrency" => run.pace = LoadPace::Closed(Some(value.parse()?)),
             "for" => run.length = parse_duration(value)?,
             "warmup" => run.warmup = parse_duration(value)?,
             "timeout" => run.timeout = parse_duration(value)?,
@@ -111,7 +117,9 @@ impl Config {
 }
 
 /// Deserializes a level, given as a number or as a word such as `"quorum"`.
-pub(crate) fn level<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Level>, D::Error> {
+pub(crate) fn level<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<ConsistencyLevel>, D::Error> {
     unquoted(&Value::deserialize(from)?).parse().map(Some).map_err(D::Error::custom)
 }
 

@@ -1,12 +1,14 @@
-//! Cassandra and Scylla, by CQL. Never run: neither is in the distribution that this was written on. It compiles.
+//! The CQL driver for Cassandra and Scylla. It compiles but has never been run, because neither
+//! server was available in the development environment.
 //!
-//! A put is acknowledged by as many copies as its consistency says. Whether they have it fsynced by then is a setting of the
-//! nodes, `commitlog_sync`: with `batch` and `group` they have, with `periodic`, the default, within seconds.
+//! A put is acknowledged by the number of replicas that its consistency level requires. The server
+//! setting `commitlog_sync` determines whether they have fsynced it: `batch` and `group` fsync
+//! before the acknowledgment, and `periodic` (the default) within seconds.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use atoll_client::Level;
+use atoll_client::ConsistencyLevel;
 use bytes::Bytes;
 use scylla::{
     client::{session::Session, session_builder::SessionBuilder},
@@ -14,7 +16,7 @@ use scylla::{
 };
 use serde::Deserialize;
 
-use crate::{Peer, PeerError, Promise, config::level};
+use crate::{PeerError, PeerStore, StoreGuarantee, config::level};
 
 /// The settings of a Cassandra or Scylla cluster. Both levels default to quorum.
 #[derive(Clone, Debug, Deserialize)]
@@ -23,9 +25,9 @@ pub struct CqlStore {
     nodes: Vec<String>,
     copies: Option<u8>,
     #[serde(default, deserialize_with = "level")]
-    r: Option<Level>,
+    r: Option<ConsistencyLevel>,
     #[serde(default, deserialize_with = "level")]
-    w: Option<Level>,
+    w: Option<ConsistencyLevel>,
 }
 
 const COPIES_DEFAULT: u8 = 3;
@@ -47,7 +49,8 @@ impl Cql {
             .build()
             .await?;
         let copies = settings.copies.unwrap_or(COPIES_DEFAULT);
-        // a keyspace per number of copies: an older one is never taken for what was asked
+        // Use one keyspace per replication factor, so that an old one with another factor is never
+        // reused.
         let keyspace = format!("atoll_bench_{copies}");
         let create = format!(
             "CREATE KEYSPACE IF NOT EXISTS {keyspace} WITH replication = \
@@ -65,8 +68,9 @@ impl Cql {
         Ok(Cql { session: Arc::new(session), put, get, settings: settings.clone() })
     }
 
-    /// The one text that a statement finds; `None` also if the node does not know the table.
-    async fn text(&self, statement: &str) -> Option<String> {
+    /// Returns the single text value of a query, or `None` if there is none or the table does not
+    /// exist.
+    async fn query_text(&self, statement: &str) -> Option<String> {
         let found =
             self.session.query_unpaged(statement, ()).await.ok()?.into_rows_result().ok()?;
         found.maybe_first_row::<(String,)>().ok()?.map(|(text,)| text)
@@ -74,33 +78,37 @@ impl Cql {
 }
 
 #[async_trait(?Send)]
-impl Peer for Cql {
-    async fn another(&self) -> Result<Box<dyn Peer>, PeerError> {
+impl PeerStore for Cql {
+    async fn open_another(&self) -> Result<Box<dyn PeerStore>, PeerError> {
         Ok(Box::new(self.clone()))
     }
 
-    async fn promise(&mut self) -> Result<Promise, PeerError> {
-        let version = self.text("SELECT release_version FROM system.local").await;
-        let of_cassandra = "SELECT value FROM system_views.settings WHERE name = 'commitlog_sync'";
-        let of_scylla = "SELECT value FROM system.config WHERE name = 'commitlog_sync'";
-        let sync = match self.text(of_cassandra).await {
+    async fn guarantee(&mut self) -> Result<StoreGuarantee, PeerError> {
+        let version = self.query_text("SELECT release_version FROM system.local").await;
+        let cassandra_query =
+            "SELECT value FROM system_views.settings WHERE name = 'commitlog_sync'";
+        let scylla_query = "SELECT value FROM system.config WHERE name = 'commitlog_sync'";
+        let sync = match self.query_text(cassandra_query).await {
             Some(sync) => Some(sync),
-            None => self.text(of_scylla).await,
+            None => self.query_text(scylla_query).await,
         };
         let total = self.settings.copies.unwrap_or(COPIES_DEFAULT);
         let acked_by = copies(self.settings.w, total);
-        let (fsynced_by, beside) = match sync.as_deref().map(|sync| sync.trim_matches('"')) {
+        let (fsynced_by, note) = match sync.as_deref().map(|sync| sync.trim_matches('"')) {
             Some("batch" | "group") => (acked_by, None),
             Some(sync) => (0, Some(format!("commitlog_sync is {sync}"))),
-            None => (0, Some("does not tell commitlog_sync: taken for not fsynced".into())),
+            None => (
+                0,
+                Some("commitlog_sync is not readable; assuming that puts are not fsynced".into()),
+            ),
         };
-        Ok(Promise {
+        Ok(StoreGuarantee {
             version: version.unwrap_or_else(|| "unknown".into()),
             copies: total.into(),
             acked_by,
             fsynced_by,
             read_from: copies(self.settings.r, total),
-            beside,
+            note,
         })
     }
 
@@ -116,25 +124,25 @@ impl Peer for Cql {
     }
 }
 
-fn consistency(level: Option<Level>) -> Result<Consistency, PeerError> {
-    match level.unwrap_or(Level::Quorum) {
-        Level::Count(1) => Ok(Consistency::One),
-        Level::Count(2) => Ok(Consistency::Two),
-        Level::Count(3) => Ok(Consistency::Three),
-        Level::Quorum => Ok(Consistency::Quorum),
-        Level::All => Ok(Consistency::All),
-        Level::Count(other) => {
-            Err(PeerError(format!("CQL has no consistency {other}: 1, 2, 3, quorum or all")))
-        }
+fn consistency(level: Option<ConsistencyLevel>) -> Result<Consistency, PeerError> {
+    match level.unwrap_or(ConsistencyLevel::Quorum) {
+        ConsistencyLevel::Count(1) => Ok(Consistency::One),
+        ConsistencyLevel::Count(2) => Ok(Consistency::Two),
+        ConsistencyLevel::Count(3) => Ok(Consistency::Three),
+        ConsistencyLevel::Quorum => Ok(Consistency::Quorum),
+        ConsistencyLevel::All => Ok(Consistency::All),
+        ConsistencyLevel::Count(other) => Err(PeerError(format!(
+            "invalid CQL consistency level {other}; expected 1, 2, 3, quorum or all"
+        ))),
     }
 }
 
-/// How many copies a level means.
-fn copies(level: Option<Level>, of: u8) -> u32 {
-    let of = u32::from(of);
-    match level.unwrap_or(Level::Quorum) {
-        Level::Count(count) => count.into(),
-        Level::Quorum => of / 2 + 1,
-        Level::All => of,
+/// Returns the number of replicas that a consistency level requires.
+fn copies(level: Option<ConsistencyLevel>, total: u8) -> u32 {
+    let total = u32::from(total);
+    match level.unwrap_or(ConsistencyLevel::Quorum) {
+        ConsistencyLevel::Count(count) => count.into(),
+        ConsistencyLevel::Quorum => total / 2 + 1,
+        ConsistencyLevel::All => total,
     }
 }

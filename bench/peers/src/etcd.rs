@@ -1,7 +1,8 @@
-//! etcd, by version 3 of its interface.
+//! The etcd driver, which uses API version 3.
 //!
-//! A put is acknowledged when a majority of the members has it in its log, fsynced. A get is linearizable, for which the
-//! leader makes sure of a majority; or serializable, and then the member that is asked answers from what it has.
+//! A put is acknowledged when a majority of the members has fsynced it to its log. A linearizable
+//! get requires the leader to confirm a majority. A serializable get is served from the local state
+//! of the member that receives it.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use etcd_client::{Client, ConnectOptions, GetOptions};
 use serde::Deserialize;
 
-use crate::{Peer, PeerError, Promise};
+use crate::{PeerError, PeerStore, StoreGuarantee};
 
 /// The settings of an etcd cluster.
 #[derive(Debug, Deserialize)]
@@ -24,7 +25,7 @@ pub struct EtcdStore {
 }
 
 pub(crate) struct Etcd {
-    /// All workers share its connections, one to each member that was named.
+    /// All workers share its connections, one per configured endpoint.
     client: Client,
     serializable: bool,
 }
@@ -38,22 +39,22 @@ impl Etcd {
 }
 
 #[async_trait(?Send)]
-impl Peer for Etcd {
-    async fn another(&self) -> Result<Box<dyn Peer>, PeerError> {
+impl PeerStore for Etcd {
+    async fn open_another(&self) -> Result<Box<dyn PeerStore>, PeerError> {
         Ok(Box::new(Etcd { client: self.client.clone(), serializable: self.serializable }))
     }
 
-    async fn promise(&mut self) -> Result<Promise, PeerError> {
+    async fn guarantee(&mut self) -> Result<StoreGuarantee, PeerError> {
         let version = self.client.status().await?.version().to_owned();
         let copies = u32::try_from(self.client.member_list().await?.members().len())?;
         let majority = copies / 2 + 1;
-        Ok(Promise {
+        Ok(StoreGuarantee {
             version,
             copies,
             acked_by: majority,
             fsynced_by: majority,
             read_from: if self.serializable { 1 } else { majority },
-            beside: (!self.serializable).then(|| "gets are linearizable".into()),
+            note: (!self.serializable).then(|| "gets are linearizable".into()),
         })
     }
 

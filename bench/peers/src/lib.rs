@@ -4,9 +4,10 @@
 //!   connect to all -> write all keys to each -> A B C  A B C  A B C -> report
 //! ```
 //!
-//! A machine's speed drifts, so the stores take turns, and each ratio compares two turns of the
-//! same round. Each store reports its durability settings as a [`Promise`] and is compared with an
-//! Atoll configuration that has the same ones. If there is none, the report lists the differences.
+//! A machine's speed drifts, so the stores are measured alternately, and each ratio compares two
+//! measurements from the same round. Each store reports its durability settings as a
+//! [`StoreGuarantee`] and is compared with an Atoll configuration that has the same ones. If there
+//! is none, the report lists the differences.
 //!
 //! Key selection, values and the closed loop are those of `atoll bench run`.
 
@@ -14,8 +15,8 @@ pub mod atoll;
 pub mod config;
 pub mod cql;
 pub mod etcd;
+mod guarantee;
 pub mod load;
-mod promise;
 pub mod redis;
 pub mod report;
 
@@ -24,17 +25,17 @@ use std::{fmt, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::config::Store;
-pub use crate::promise::Promise;
+use crate::config::StoreConfig;
+pub use crate::guarantee::StoreGuarantee;
 
 /// One worker's connection to a store.
 #[async_trait(?Send)]
-pub trait Peer {
+pub trait PeerStore {
     /// Opens a handle for another worker. It shares the connection if the store's client would.
-    async fn another(&self) -> Result<Box<dyn Peer>, PeerError>;
+    async fn open_another(&self) -> Result<Box<dyn PeerStore>, PeerError>;
 
     /// Queries the server for its replication and durability settings.
-    async fn promise(&mut self) -> Result<Promise, PeerError>;
+    async fn guarantee(&mut self) -> Result<StoreGuarantee, PeerError>;
 
     /// Replaces the value of a key. Each key is written by only one worker.
     async fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), PeerError>;
@@ -47,12 +48,15 @@ pub trait Peer {
 }
 
 /// Connects the first worker. `timeout` limits each request.
-pub async fn connect(store: &Store, timeout: Duration) -> Result<Box<dyn Peer>, PeerError> {
+pub async fn connect(
+    store: &StoreConfig,
+    timeout: Duration,
+) -> Result<Box<dyn PeerStore>, PeerError> {
     Ok(match store {
-        Store::Atoll(store) => Box::new(atoll::Atoll::connect(store, timeout).await?),
-        Store::Cql(store) => Box::new(cql::Cql::connect(store, timeout).await?),
-        Store::Etcd(store) => Box::new(etcd::Etcd::connect(store, timeout).await?),
-        Store::Redis(store) => Box::new(redis::Redis::connect(store, timeout).await?),
+        StoreConfig::Atoll(store) => Box::new(atoll::Atoll::connect(store, timeout).await?),
+        StoreConfig::Cql(store) => Box::new(cql::Cql::connect(store, timeout).await?),
+        StoreConfig::Etcd(store) => Box::new(etcd::Etcd::connect(store, timeout).await?),
+        StoreConfig::Redis(store) => Box::new(redis::Redis::connect(store, timeout).await?),
     })
 }
 
@@ -74,9 +78,9 @@ impl<E: std::error::Error> From<E> for PeerError {
         let mut text = error.to_string();
         let mut cause = error.source();
         while let Some(error) = cause {
-            let why = error.to_string();
-            if !text.contains(&why) {
-                text = format!("{text}: {why}");
+            let reason = error.to_string();
+            if !text.contains(&reason) {
+                text = format!("{text}: {reason}");
             }
             cause = error.source();
         }

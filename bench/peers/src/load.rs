@@ -6,8 +6,8 @@
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use atoll_bench::{
-    Run,
-    generator::{KeyName, Keys, Noise, Window, cpu_time, micros, record},
+    RunSettings,
+    generator::{KeyChooser, KeyName, MeasurementWindow, ValuePool, cpu_time, micros, record},
 };
 use hdrhistogram::Histogram;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use crate::{Peer, PeerError};
+use crate::{PeerError, PeerStore};
 
 const PRELOAD_ATTEMPTS: u32 = 10;
 const PRELOAD_BACKOFF: Duration = Duration::from_millis(200);
@@ -25,12 +25,12 @@ const BACKOFF: Duration = Duration::from_millis(10);
 /// Messages that include a key or a time all differ. Beyond this many, they are counted together.
 const ERROR_MESSAGES_MAX: usize = 16;
 
-/// The results of all turns of one store.
+/// The results of all rounds for one store.
 #[derive(Debug)]
 pub struct Results {
-    /// Successful operations per second in each turn.
+    /// Successful operations per second in each round.
     pub ops_per_s: Vec<f64>,
-    /// Cores that the load generator used in each turn, if the system reports it.
+    /// Cores that the load generator used in each round, if the system reports it.
     pub generator_cores: Vec<Option<f64>>,
     /// Latencies of successful puts, in microseconds.
     pub puts: Histogram<u64>,
@@ -44,30 +44,30 @@ pub struct Results {
 
 /// All workers of one store. Its methods must run in a `LocalSet`.
 pub struct Workers {
-    load: Rc<Load>,
-    peers: Vec<Box<dyn Peer>>,
+    load: Rc<SharedLoad>,
+    peers: Vec<Box<dyn PeerStore>>,
 }
 
 /// State that the workers share.
-struct Load {
-    run: Run,
-    keys: Keys,
-    noise: Noise,
+struct SharedLoad {
+    run: RunSettings,
+    keys: KeyChooser,
+    noise: ValuePool,
     results: RefCell<Results>,
 }
 
 impl Workers {
     /// Opens a handle for each worker of `run`, starting from the first one.
-    pub async fn new(first: Box<dyn Peer>, run: &Run) -> Result<Workers, PeerError> {
+    pub async fn new(first: Box<dyn PeerStore>, run: &RunSettings) -> Result<Workers, PeerError> {
         let mut peers = vec![first];
         for _ in 1..run.sessions() {
-            let next = peers[0].another().await?;
+            let next = peers[0].open_another().await?;
             peers.push(next);
         }
-        let load = Load {
+        let load = SharedLoad {
             run: run.clone(),
-            keys: Keys::new(run.keys, run.sessions(), run.distribution),
-            noise: Noise::new(run.value_bytes, &mut SmallRng::seed_from_u64(run.seed)),
+            keys: KeyChooser::new(run.keys, run.sessions(), run.distribution),
+            noise: ValuePool::new(run.value_bytes, &mut SmallRng::seed_from_u64(run.seed)),
             results: RefCell::new(Results {
                 ops_per_s: Vec::new(),
                 generator_cores: Vec::new(),
@@ -82,19 +82,20 @@ impl Workers {
 
     /// Writes every key once.
     pub async fn preload(&mut self) -> Result<(), PeerError> {
-        let preload =
-            async |load: &Load, peer: &mut dyn Peer, worker| load.preload(peer, worker).await;
+        let preload = async |load: &SharedLoad, peer: &mut dyn PeerStore, worker| {
+            load.preload(peer, worker).await
+        };
         self.run_all(preload).await.into_iter().collect()
     }
 
-    /// Runs the load for one turn.
-    pub async fn turn(&mut self, round: u32) {
+    /// Runs the load for one round.
+    pub async fn run_round(&mut self, round: u32) {
         let load = self.load.clone();
         let succeeded = || load.results.borrow().puts.len() + load.results.borrow().gets.len();
         let before = succeeded();
         let begin = Instant::now() + load.run.warmup;
-        let window = Rc::new(Window::new(begin, &load.run));
-        let work = async move |load: &Load, peer: &mut dyn Peer, worker| {
+        let window = Rc::new(MeasurementWindow::new(begin, &load.run));
+        let work = async move |load: &SharedLoad, peer: &mut dyn PeerStore, worker| {
             load.work(peer, worker, round, &window).await;
         };
         let generator_cores = async {
@@ -121,7 +122,7 @@ impl Workers {
     /// Runs `task` for all workers concurrently.
     async fn run_all<T: 'static>(
         &mut self,
-        task: impl AsyncFn(&Load, &mut dyn Peer, u32) -> T + Clone + 'static,
+        task: impl AsyncFn(&SharedLoad, &mut dyn PeerStore, u32) -> T + Clone + 'static,
     ) -> Vec<T> {
         let mut tasks = Vec::new();
         for (mut peer, worker) in self.peers.drain(..).zip(0..) {
@@ -141,19 +142,19 @@ impl Workers {
     }
 }
 
-impl Load {
+impl SharedLoad {
     /// Returns a generator that differs between rounds and workers, but not between stores.
     fn rng(&self, round: u32, worker: u32) -> SmallRng {
         let stream = u64::from(round) << 32 | u64::from(worker);
         SmallRng::seed_from_u64(self.run.seed ^ stream.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
-    async fn preload(&self, peer: &mut dyn Peer, worker: u32) -> Result<(), PeerError> {
+    async fn preload(&self, peer: &mut dyn PeerStore, worker: u32) -> Result<(), PeerError> {
         let (mut name, mut rng) = (KeyName::new(), self.rng(u32::MAX, worker));
-        for key in self.keys.all_of(worker) {
+        for key in self.keys.owned_by(worker) {
             let value = self.noise.value(self.run.value_bytes, &mut rng);
             let mut attempts = 1;
-            while let Err(error) = peer.put(name.of(key), value.clone()).await {
+            while let Err(error) = peer.put(name.get(key), value.clone()).await {
                 if attempts == PRELOAD_ATTEMPTS {
                     return Err(error);
                 }
@@ -164,9 +165,15 @@ impl Load {
         Ok(())
     }
 
-    async fn work(&self, peer: &mut dyn Peer, worker: u32, round: u32, window: &Window) {
+    async fn work(
+        &self,
+        peer: &mut dyn PeerStore,
+        worker: u32,
+        round: u32,
+        window: &MeasurementWindow,
+    ) {
         let (mut name, mut rng) = (KeyName::new(), self.rng(round, worker));
-        let operation = async |counts: Option<Duration>| {
+        let operation = async |measured_at: Option<Duration>| {
             let is_get = rng.random_bool(self.run.read_ratio);
             let (key, value) = if is_get {
                 (self.keys.any(&mut rng), None)
@@ -176,15 +183,15 @@ impl Load {
             };
             let request = async {
                 match value {
-                    None => peer.get(name.of(key)).await.map(|found| found.is_none()),
-                    Some(value) => peer.put(name.of(key), value).await.map(|()| false),
+                    None => peer.get(name.get(key)).await.map(|found| found.is_none()),
+                    Some(value) => peer.put(name.get(key), value).await.map(|()| false),
                 }
             };
             let sent = Instant::now();
             let outcome = timeout(self.run.timeout, request).await;
             let outcome = outcome.unwrap_or_else(|_| Err(PeerError("timed out".into())));
             let backoff = outcome.is_err().then_some(BACKOFF);
-            if counts.is_some() {
+            if measured_at.is_some() {
                 self.results.borrow_mut().add(is_get, sent.elapsed(), outcome);
             }
             backoff

@@ -4,10 +4,10 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 
 use atoll_peers::{
     PeerError,
-    config::{Config, Store},
+    config::{Config, StoreConfig},
     connect,
     load::Workers,
-    report::Report,
+    report::PeersReport,
 };
 use clap::{Parser, ValueEnum};
 use comfy_table::{Table, presets};
@@ -24,8 +24,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Parser)]
 #[command(after_help = "\
 Exit codes: 0 measured, 1 all operations on a store failed, 2 invalid configuration,
-4 cannot connect to a store, 5 all operations of one turn failed.")]
-struct Args {
+4 cannot connect to a store, 5 all operations of one round failed.")]
+struct PeersArgs {
     /// The configuration file; bench/peers/example.toml explains every setting
     config: PathBuf,
     /// The client profile for Atoll peers that do not specify one
@@ -33,22 +33,22 @@ struct Args {
     profile: Option<PathBuf>,
     /// Output format
     #[arg(long, short, value_enum, default_value = "table")]
-    output: Format,
+    output: PeersFormat,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Format {
+enum PeersFormat {
     Table,
     Json,
     Plain,
 }
 
 /// An exit code and an error message.
-type Failure = (u8, String);
+type ExitError = (u8, String);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    match LocalSet::new().run_until(run(Args::parse())).await {
+    match LocalSet::new().run_until(run(PeersArgs::parse())).await {
         Ok(()) => ExitCode::SUCCESS,
         Err((code, message)) => {
             eprintln!("error: {message}");
@@ -57,34 +57,36 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn run(args: Args) -> Result<(), Failure> {
+async fn run(args: PeersArgs) -> Result<(), ExitError> {
     let text = fs::read_to_string(&args.config).map_err(|error| error.to_string());
     let mut config = text
         .and_then(|text| Config::parse(&text))
         .map_err(|error| (2, format!("{}: {error}", args.config.display())))?;
     for (_, store) in &mut config.peers {
-        if let Store::Atoll(store) = store {
+        if let StoreConfig::Atoll(store) = store {
             store.profile = store.profile.take().or_else(|| args.profile.clone());
         }
     }
     let report = compare(&config).await?;
     print(&report, args.output);
-    match report.peers.iter().find(|peer| peer.turns_ops_per_s.contains(&0.0)) {
+    match report.peers.iter().find(|peer| peer.rounds_ops_per_s.contains(&0.0)) {
         Some(peer) if peer.puts + peer.gets == 0 => {
             Err((1, format!("no operation of {} succeeded", peer.name)))
         }
-        Some(peer) => Err((5, format!("no operation of {} succeeded in one turn", peer.name))),
+        Some(peer) => {
+            Err((5, format!("no operation of {} succeeded in one of the rounds", peer.name)))
+        }
         None => Ok(()),
     }
 }
 
-async fn compare(config: &Config) -> Result<Report, Failure> {
+async fn compare(config: &Config) -> Result<PeersReport, ExitError> {
     let mut stores = Vec::new();
     for (name, store) in &config.peers {
         let connecting = async {
             let mut first = connect(store, config.run.timeout).await?;
-            let promise = first.promise().await?;
-            Ok::<_, PeerError>((name, promise, Workers::new(first, &config.run).await?))
+            let guarantee = first.guarantee().await?;
+            Ok::<_, PeerError>((name, guarantee, Workers::new(first, &config.run).await?))
         };
         let connected = timeout(CONNECT_TIMEOUT, connecting).await;
         let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
@@ -97,24 +99,26 @@ async fn compare(config: &Config) -> Result<Report, Failure> {
     for round in 0..config.rounds {
         for (name, _, workers) in &mut stores {
             eprintln!("round {} of {}: {name}", round + 1, config.rounds);
-            workers.turn(round).await;
+            workers.run_round(round).await;
         }
     }
     let mut results = Vec::new();
-    for (_, promise, workers) in stores {
-        results.push((promise, workers.finish().await));
+    for (_, guarantee, workers) in stores {
+        results.push((guarantee, workers.finish().await));
     }
-    Ok(Report::new(config, results))
+    Ok(PeersReport::new(config, results))
 }
 
-fn print(report: &Report, format: Format) {
+fn print(report: &PeersReport, format: PeersFormat) {
     let rows = report.peers.iter().map(|peer| peer.row());
     match format {
-        Format::Json => println!("{}", serde_json::to_string_pretty(report).expect("plain data")),
-        Format::Plain => rows.for_each(|row| println!("{}", row.join("\t"))),
-        Format::Table => {
+        PeersFormat::Json => {
+            println!("{}", serde_json::to_string_pretty(report).expect("plain data"))
+        }
+        PeersFormat::Plain => rows.for_each(|row| println!("{}", row.join("\t"))),
+        PeersFormat::Table => {
             let mut table = Table::new();
-            table.load_preset(presets::NOTHING).set_header(Report::HEADINGS).add_rows(rows);
+            table.load_preset(presets::NOTHING).set_header(PeersReport::HEADINGS).add_rows(rows);
             println!("{}", table.trim_fmt());
             report.peers.iter().flat_map(|peer| peer.remarks()).for_each(|it| println!("{it}"));
         }

@@ -1,108 +1,107 @@
-//! Two reports beside each other.
+//! Compares two reports.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
 use super::{
-    limit::{Change, Limit},
-    pieces::{PIECES, holm, p_value},
+    batch_means::{BATCHES, holm, p_value},
+    limit::{Limit, LimitAmount},
 };
-use crate::{Report, Span};
+use crate::{BenchReport, TimelineSpan};
 
-/// Name and version of the document's form.
+/// The schema name and version of a comparison.
 pub const DIFF_SCHEMA: &str = "atoll.bench-diff/v1";
 
-/// What has changed from one report to the other.
+/// The differences between two reports.
 #[derive(Clone, Debug, Serialize)]
 pub struct Diff {
     /// [`DIFF_SCHEMA`].
     pub schema: &'static str,
-    /// What was different before anything was measured: "r: 1, 2".
+    /// The settings that differ, such as "r: 1, 2".
     pub settings: Vec<String>,
-    /// Each figure that both have.
-    pub figures: Vec<Compared>,
+    /// The metrics that both reports contain.
+    pub metrics: Vec<MetricComparison>,
 }
 
-/// One figure before and after.
+/// The values of one metric in two reports.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Compared {
-    /// "reads.p99", "stale".
-    pub figure: &'static str,
+pub struct MetricComparison {
+    /// The name of the metric, such as "reads.p99" or "stale".
+    pub metric: &'static str,
     /// Its unit.
     pub unit: Unit,
-    /// Of the first report.
+    /// The value in the first report.
     pub before: f64,
-    /// Of the second.
+    /// The value in the second report.
     pub after: f64,
-    /// How likely chance alone makes such a difference, corrected for the number of figures; `None` if one of the runs was too
-    /// short to know.
+    /// The p-value, adjusted for the number of metrics. `None` if one of the runs was too short.
     pub p_value: Option<f64>,
-    /// What that amounts to.
+    /// The classification of the difference.
     pub finding: Finding,
 }
 
-/// What a figure counts.
+/// The unit of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
-    /// Operations per second: more is better.
+    /// Operations per second; higher is better.
     PerSecond,
-    /// Less is better.
+    /// Milliseconds; lower is better.
     Milliseconds,
-    /// A share of bad things, 0 to 1: less is better.
+    /// A fraction from 0 to 1; lower is better.
     Share,
 }
 
-/// What a difference amounts to.
+/// The classification of a difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Finding {
-    /// Too small to matter, or nothing that chance does not do.
+    /// Too small to matter, or not statistically significant.
     Same,
-    /// Certain and large enough to matter.
+    /// A significant and relevant improvement.
     Better,
-    /// Certain and large enough to matter.
+    /// A significant and relevant regression.
     Worse,
-    /// Large enough to matter, but one of the runs was too short to be certain.
+    /// Large enough to matter, but one of the runs was too short for a significance test.
     Unknown,
 }
 
-/// Below it a difference is called chance's.
+/// A difference is significant if its p-value is below this.
 pub const P_VALUE_MAX: f64 = 0.01;
 
-/// Rates and latencies that differ by less are the same to whoever uses them.
+/// The smallest relative change of a rate or latency that is relevant.
 const RATIO_MIN: f64 = 0.05;
 
-/// And shares: a tenth of a point of a hundred.
+/// The smallest relevant change of a fraction: 0.1 percentage points.
 const SHARE_MIN: f64 = 0.001;
 
-/// A figure of a run, and the same of a piece of it.
-pub(super) struct Figure {
+/// A metric and the functions that compute it for a run and for one batch.
+pub(super) struct MetricDefinition {
     pub name: &'static str,
     unit: Unit,
-    pub whole: fn(&Report) -> Option<f64>,
-    piece: fn(&Span) -> Option<f64>,
+    pub for_run: fn(&BenchReport) -> Option<f64>,
+    for_batch: fn(&TimelineSpan) -> Option<f64>,
 }
 
-/// The latency of reads or writes that so many of them did not exceed.
+/// Defines a metric for a latency percentile of reads or writes.
 macro_rules! latency {
     ($name:literal, $operations:ident, $percentile:ident, $share:literal) => {
-        Figure {
+        MetricDefinition {
             name: $name,
             unit: Unit::Milliseconds,
-            whole: |report| report.$operations.latency_ms.map(|it| it.$percentile),
-            piece: |span| span.$operations.quantile_ms($share),
+            for_run: |report| report.$operations.latency_ms.map(|it| it.$percentile),
+            for_batch: |span| span.$operations.quantile_ms($share),
         }
     };
 }
 
-pub(super) const FIGURES: [Figure; 9] = [
-    Figure {
+pub(super) const METRICS: [MetricDefinition; 9] = [
+    MetricDefinition {
         name: "ops",
         unit: Unit::PerSecond,
-        whole: |report| Some(report.ops_per_s),
-        piece: |span| Some(span.ops_per_s()),
+        for_run: |report| Some(report.ops_per_s),
+        for_batch: |span| Some(span.ops_per_s()),
     },
     latency!("reads.p50", reads, p50, 0.5),
     latency!("reads.p99", reads, p99, 0.99),
@@ -110,78 +109,82 @@ pub(super) const FIGURES: [Figure; 9] = [
     latency!("writes.p50", writes, p50, 0.5),
     latency!("writes.p99", writes, p99, 0.99),
     latency!("writes.p99_9", writes, p99_9, 0.999),
-    Figure {
+    MetricDefinition {
         name: "stale",
         unit: Unit::Share,
-        whole: |report| report.staleness.share,
-        piece: Span::stale_share,
+        for_run: |report| report.staleness.share,
+        for_batch: TimelineSpan::stale_share,
     },
-    Figure {
+    MetricDefinition {
         name: "failed",
         unit: Unit::Share,
-        whole: |report| {
+        for_run: |report| {
             let failed = (report.reads.failed + report.writes.failed) as f64;
             let all = failed + (report.reads.count + report.writes.count) as f64;
             (all > 0.0).then(|| failed / all)
         },
-        piece: Span::failed_share,
+        for_batch: TimelineSpan::failed_share,
     },
 ];
 
 impl Diff {
-    /// Compares them.
-    pub fn of(before: &Report, after: &Report) -> Diff {
-        let spans = [before, after].map(pieces);
-        let mut figures: Vec<Compared> =
-            FIGURES.iter().filter_map(|figure| figure.compare([before, after], &spans)).collect();
-        holm(&mut figures.iter_mut().filter_map(|it| it.p_value.as_mut()).collect::<Vec<_>>());
-        figures.iter_mut().for_each(|it| it.finding = it.find());
-        Diff { schema: DIFF_SCHEMA, settings: settings(before, after), figures }
+    /// Compares two reports.
+    pub fn new(before: &BenchReport, after: &BenchReport) -> Diff {
+        let spans = [before, after].map(batches);
+        let mut metrics: Vec<MetricComparison> =
+            METRICS.iter().filter_map(|metric| metric.compare([before, after], &spans)).collect();
+        holm(&mut metrics.iter_mut().filter_map(|it| it.p_value.as_mut()).collect::<Vec<_>>());
+        metrics.iter_mut().for_each(|it| it.finding = it.classify());
+        Diff { schema: DIFF_SCHEMA, settings: settings(before, after), metrics }
     }
 
-    /// The figures that exceed a limit: by their values, and not by chance. Where a run was too short to know the latter, the
-    /// values decide alone.
-    pub fn beyond<'a>(&'a self, limits: &'a [Limit]) -> Vec<(&'a Limit, &'a Compared)> {
-        let pairs = limits.iter().flat_map(|limit| self.figures.iter().map(move |it| (limit, it)));
-        let is_beyond = |(limit, it): &(&Limit, &Compared)| {
-            limit.is_about(it.figure)
+    /// Returns the metrics whose change exceeds a limit and is significant. If a run was too short
+    /// for a significance test, only the limit is applied.
+    pub fn exceeded<'a>(&'a self, limits: &'a [Limit]) -> Vec<(&'a Limit, &'a MetricComparison)> {
+        let pairs = limits.iter().flat_map(|limit| self.metrics.iter().map(move |it| (limit, it)));
+        let is_beyond = |(limit, it): &(&Limit, &MetricComparison)| {
+            limit.applies_to(it.metric)
                 && limit.is_exceeded(it.before, it.after)
                 && it.p_value.is_none_or(|p| p < P_VALUE_MAX)
         };
         pairs.filter(is_beyond).collect()
     }
 
-    /// Whether any figure has this name, in full or in short, and changes in this unit.
-    pub fn knows(limit: &Limit) -> bool {
+    /// Returns true if the limit names a metric, in full or by suffix, and has a suitable unit.
+    pub fn is_valid_limit(limit: &Limit) -> bool {
         let fits = |unit| match limit.change {
-            Change::Percent(_) => true,
-            Change::Points(_) => unit == Unit::Share,
-            Change::Milliseconds(_) => unit == Unit::Milliseconds,
+            LimitAmount::Percent(_) => true,
+            LimitAmount::Points(_) => unit == Unit::Share,
+            LimitAmount::Milliseconds(_) => unit == Unit::Milliseconds,
         };
-        FIGURES.iter().any(|figure| limit.is_about(figure.name) && fits(figure.unit))
+        METRICS.iter().any(|metric| limit.applies_to(metric.name) && fits(metric.unit))
     }
 
-    /// All names that a limit can speak of.
+    /// Returns the metric names that a limit can use.
     pub fn names() -> Vec<&'static str> {
-        FIGURES.iter().map(|figure| figure.name).collect()
+        METRICS.iter().map(|metric| metric.name).collect()
     }
 }
 
-/// The run in equal pieces; what is left at its end, shorter than a piece, is no sample.
-fn pieces(report: &Report) -> Vec<Span> {
-    let rows = (report.time_line.len() / PIECES).max(1);
+/// Splits a run into equal batches, discarding a shorter remainder.
+fn batches(report: &BenchReport) -> Vec<TimelineSpan> {
+    let rows = (report.time_line.len() / BATCHES).max(1);
     let mut spans = report.spans(rows);
     let full = spans.first().map_or(0.0, |first| first.seconds);
     spans.retain(|span| span.seconds > 0.99 * full);
     spans
 }
 
-impl Figure {
-    fn compare(&self, reports: [&Report; 2], spans: &[Vec<Span>; 2]) -> Option<Compared> {
-        let [before, after] = reports.map(self.whole);
+impl MetricDefinition {
+    fn compare(
+        &self,
+        reports: [&BenchReport; 2],
+        spans: &[Vec<TimelineSpan>; 2],
+    ) -> Option<MetricComparison> {
+        let [before, after] = reports.map(self.for_run);
         let [one, other] = spans.each_ref().map(|spans| self.samples(spans));
-        Some(Compared {
-            figure: self.name,
+        Some(MetricComparison {
+            metric: self.name,
             unit: self.unit,
             before: before?,
             after: after?,
@@ -190,9 +193,10 @@ impl Figure {
         })
     }
 
-    /// Latencies as logarithms: they are compared by their ratio, and one slow piece does not outweigh all others.
-    fn samples(&self, spans: &[Span]) -> Vec<f64> {
-        let values = spans.iter().filter_map(self.piece);
+    /// Returns the value of each batch. Latencies are log-transformed, so that they are compared by
+    /// ratio and one slow batch does not dominate.
+    fn samples(&self, spans: &[TimelineSpan]) -> Vec<f64> {
+        let values = spans.iter().filter_map(self.for_batch);
         match self.unit {
             Unit::Milliseconds => values.map(|ms| ms.max(0.001).ln()).collect(),
             Unit::PerSecond | Unit::Share => values.collect(),
@@ -200,9 +204,9 @@ impl Figure {
     }
 }
 
-impl Compared {
-    fn find(&self) -> Finding {
-        let Compared { before, after, unit, .. } = *self;
+impl MetricComparison {
+    fn classify(&self) -> Finding {
+        let MetricComparison { before, after, unit, .. } = *self;
         let matters = match unit {
             Unit::Share => (after - before).abs() >= SHARE_MIN,
             Unit::PerSecond | Unit::Milliseconds => (after - before).abs() >= RATIO_MIN * before,
@@ -217,18 +221,20 @@ impl Compared {
     }
 }
 
-/// What was chosen differently.
-fn settings(before: &Report, after: &Report) -> Vec<String> {
-    let (before, after) = (settings_of(before), settings_of(after));
-    let of =
+/// Describes the settings that differ between two reports.
+fn settings(before: &BenchReport, after: &BenchReport) -> Vec<String> {
+    let (before, after) = (report_settings(before), report_settings(after));
+    let value_in =
         |all: &BTreeMap<String, String>, name: &str| all.get(name).cloned().unwrap_or_default();
     let differs = before.keys().filter(|name| before.get(*name) != after.get(*name));
-    differs.map(|name| format!("{name}: {}, {}", of(&before, name), of(&after, name))).collect()
+    differs
+        .map(|name| format!("{name}: {}, {}", value_in(&before, name), value_in(&after, name)))
+        .collect()
 }
 
-/// What a report must share with another for a comparison: whatever the configuration holds, also what is new there, the
-/// number of nodes and the processor. The seed is chance, and the version is what one compares.
-pub(super) fn settings_of(report: &Report) -> BTreeMap<String, String> {
+/// Returns the settings that comparable reports must share: the configuration, the number of nodes
+/// and the CPU model. The seed and the version are excluded.
+pub(super) fn report_settings(report: &BenchReport) -> BTreeMap<String, String> {
     let all = serde_json::to_value(&report.configuration).expect("plain data");
     let all = all.as_object().expect("a struct").iter();
     let chosen =

@@ -1,8 +1,9 @@
-//! Timers that are exact to some 60 µs (the kernel's slack): each who waits is woken at its moment.
+//! Timers with a precision of about 60 µs (the kernel's timer slack).
 //!
-//! The timers of the runtime count whole milliseconds. An open loop of 20,000/s plans an arrival every 50 µs, and a probe may want
-//! to read 100 µs after its write. So a thread of its own does the waiting, and costs nothing between two wakes. Spinning would be
-//! closer still, but would take a core away from the cluster that is measured.
+//! Tokio's timers have a resolution of one millisecond. An open loop at 20,000/s schedules an
+//! arrival every 50 µs, and a probe may read 100 µs after its write. A dedicated thread therefore
+//! does the waiting and uses no CPU between wakeups. Spinning would be more precise, but would take
+//! a core from the cluster under test.
 
 use std::{
     collections::BTreeMap,
@@ -13,13 +14,13 @@ use std::{
 
 use tokio::{sync::oneshot, time::Instant};
 
-/// A thread that wakes whoever asks it to. Ends when this is dropped.
+/// A high-resolution timer thread. It exits when this value is dropped.
 pub(crate) struct Alarm {
-    wanted: Option<Sender<Wish>>,
+    sender: Option<Sender<WakeRequest>>,
     thread: Option<JoinHandle<()>>,
 }
 
-struct Wish {
+struct WakeRequest {
     at: std::time::Instant,
     wake: oneshot::Sender<()>,
 }
@@ -28,41 +29,42 @@ impl Alarm {
     /// Starts the thread.
     ///
     /// # Errors
-    /// The system has no thread left.
+    /// Fails if the thread cannot be spawned.
     pub fn start() -> io::Result<Alarm> {
-        let (wanted, wishes) = channel();
-        let thread = thread::Builder::new().name("alarm".into()).spawn(move || ring(&wishes))?;
-        Ok(Alarm { wanted: Some(wanted), thread: Some(thread) })
+        let (sender, requests) = channel();
+        let thread =
+            thread::Builder::new().name("alarm".into()).spawn(move || run_timer(&requests))?;
+        Ok(Alarm { sender: Some(sender), thread: Some(thread) })
     }
 
-    /// Returns at that moment, or as soon after it as the machine allows; at once if it is over.
+    /// Waits until `at`. Returns immediately if that time has passed.
     pub async fn until(&self, at: Instant) {
         if at <= Instant::now() {
             return;
         }
         let (wake, woken) = oneshot::channel();
-        let wanted = self.wanted.as_ref().expect("only dropping takes it");
-        wanted.send(Wish { at: at.into_std(), wake }).expect("the thread lives as long as we do");
-        woken.await.expect("the thread fulfils every wish");
+        let sender = self.sender.as_ref().expect("the sender is only taken on drop");
+        sender.send(WakeRequest { at: at.into_std(), wake }).expect("the timer thread is running");
+        woken.await.expect("the timer thread handles every request");
     }
 }
 
-/// Wakes each at its time, until nobody can wish any more.
-fn ring(wishes: &Receiver<Wish>) {
+/// Wakes each waiter at its deadline, until the channel is closed.
+fn run_timer(requests: &Receiver<WakeRequest>) {
     let mut waiting = BTreeMap::new();
     for number in 0_u64.. {
         let next = match waiting.first_key_value() {
             Some(((at, _), _)) => {
                 let at: &std::time::Instant = at;
-                wishes.recv_timeout(at.saturating_duration_since(std::time::Instant::now()))
+                requests.recv_timeout(at.saturating_duration_since(std::time::Instant::now()))
             }
-            None => wishes.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            None => requests.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
         match next {
-            Ok(Wish { at, wake }) => drop(waiting.insert((at, number), wake)),
+            Ok(WakeRequest { at, wake }) => drop(waiting.insert((at, number), wake)),
             Err(RecvTimeoutError::Timeout) => {
-                let (_, wake) = waiting.pop_first().expect("somebody's time has come");
-                let _ = wake.send(()); // who has given up does not listen any more
+                let (_, wake) = waiting.pop_first().expect("a timeout implies a waiter");
+                let _ = wake.send(()); // the waiter may have been canceled
             }
             Err(RecvTimeoutError::Disconnected) => return,
         }
@@ -71,9 +73,9 @@ fn ring(wishes: &Receiver<Wish>) {
 
 impl Drop for Alarm {
     fn drop(&mut self) {
-        self.wanted = None;
+        self.sender = None;
         if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // it waits for wishes, so it ends at once
+            let _ = thread.join(); // returns at once because the channel is closed
         }
     }
 }
@@ -84,9 +86,9 @@ mod tests {
 
     use super::*;
 
-    /// Wished for in any order, all are woken and none early; who gives up disturbs nobody.
+    /// Deadlines are requested in any order, and a canceled wait does not affect the others.
     #[tokio::test]
-    async fn each_is_woken_at_its_time() {
+    async fn all_waiters_are_woken_and_none_early() {
         let alarm = Alarm::start().unwrap();
         let zero = Instant::now();
         let wait = async |ms| {
@@ -94,21 +96,21 @@ mod tests {
             alarm.until(at).await;
             assert!(Instant::now() >= at, "{ms} ms");
         };
-        let hasty = async {
+        let canceled = async {
             tokio::select! { biased;
-                () = alarm.until(zero + Duration::from_secs(3600)) => unreachable!("nobody waits so long"),
+                () = alarm.until(zero + Duration::from_secs(3600)) => unreachable!("the wait is canceled first"),
                 () = async {} => {}
             }
         };
-        tokio::join!(wait(30), wait(10), hasty, wait(20), wait(20), wait(0));
+        tokio::join!(wait(30), wait(10), canceled, wait(20), wait(20), wait(0));
     }
 
-    /// Dropped in the midst of a long wait, the thread ends; a test that hangs here has found that it does not.
+    /// This test hangs if the thread does not exit.
     #[tokio::test]
-    async fn dropping_ends_the_thread() {
+    async fn drop_stops_the_thread_during_a_long_wait() {
         let alarm = Alarm::start().unwrap();
         tokio::select! { biased;
-            () = alarm.until(Instant::now() + Duration::from_secs(3600)) => panic!("an hour is not over"),
+            () = alarm.until(Instant::now() + Duration::from_secs(3600)) => panic!("the timer fired an hour early"),
             () = tokio::task::yield_now() => {}
         }
         drop(alarm);

@@ -1,51 +1,51 @@
-//! When the operations of an open loop arrive: a plan that depends on the seed alone, never on the answers.
+//! The arrival schedule of an open loop. It depends only on the seed, never on responses.
 
 use std::time::Duration;
 
 use rand::{Rng as _, rngs::SmallRng};
 use serde::{Deserialize, Serialize};
 
-/// How arrivals are spread over time.
+/// The distribution of arrivals over time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Arrivals {
-    /// Independent of each other, as from many users who do not know each other: the gaps are exponential, so some come
-    /// close together.
+    /// Independent arrivals, as from many unrelated users. The gaps are exponentially distributed,
+    /// so bursts occur.
     #[default]
     Poisson,
-    /// At equal distances. Kinder to a queue than users are.
+    /// Evenly spaced arrivals. They cause less queueing than real traffic.
     Uniform,
 }
 
-/// The moments of arrival, from zero on and without end.
+/// An endless iterator over arrival times, starting at zero.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct ArrivalSchedule {
     arrivals: Arrivals,
     rate: f64,
-    /// How many there were.
+    /// The number of arrivals so far.
     number: u64,
     /// The last Poisson arrival, in seconds.
     last: f64,
-    dice: SmallRng,
+    rng: SmallRng,
 }
 
-impl Plan {
-    /// So many arrivals per second; more than none.
-    pub fn new(rate: u32, arrivals: Arrivals, dice: SmallRng) -> Plan {
+impl ArrivalSchedule {
+    /// Creates a schedule of `rate` arrivals per second. The rate must be positive.
+    pub fn new(rate: u32, arrivals: Arrivals, rng: SmallRng) -> ArrivalSchedule {
         assert!(rate > 0, "checked with the settings");
-        Plan { arrivals, rate: rate.into(), number: 0, last: 0.0, dice }
+        ArrivalSchedule { arrivals, rate: rate.into(), number: 0, last: 0.0, rng }
     }
 }
 
-impl Iterator for Plan {
+impl Iterator for ArrivalSchedule {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
         let seconds = match self.arrivals {
             Arrivals::Uniform => self.number as f64 / self.rate,
             Arrivals::Poisson => {
-                let chance: f64 = self.dice.random(); // 0 to below 1
-                self.last -= (1.0 - chance).ln() / self.rate;
+                let uniform: f64 = self.rng.random(); // 0 to below 1
+                self.last -= (1.0 - uniform).ln() / self.rate;
                 self.last
             }
         };
@@ -60,8 +60,8 @@ mod tests {
 
     use super::*;
 
-    fn plan(rate: u32, arrivals: Arrivals, seed: u64) -> Plan {
-        Plan::new(rate, arrivals, SmallRng::seed_from_u64(seed))
+    fn plan(rate: u32, arrivals: Arrivals, seed: u64) -> ArrivalSchedule {
+        ArrivalSchedule::new(rate, arrivals, SmallRng::seed_from_u64(seed))
     }
 
     #[test]
@@ -69,13 +69,13 @@ mod tests {
         let moments: Vec<Duration> = plan(1000, Arrivals::Uniform, 1).take(4).collect();
         assert_eq!(moments, [0, 1, 2, 3].map(Duration::from_millis));
         let third = plan(3, Arrivals::Uniform, 1).nth(3_000_000).unwrap();
-        assert_eq!(third, Duration::from_secs(1_000_000), "no error adds up");
+        assert_eq!(third, Duration::from_secs(1_000_000), "rounding errors must not accumulate");
     }
 
-    /// In each of 1000 spans of 10 ms at 1000/s there are 10 on average and with a variance of 10: both within five
-    /// standard deviations of what they are estimated from.
+    /// At 1000/s, the count per 10 ms must have a mean and a variance of 10, each within five
+    /// standard errors.
     #[test]
-    fn poisson_arrivals_come_as_poisson_says() {
+    fn poisson_arrivals_have_the_expected_mean_and_variance() {
         let mut spans = [0u32; 1000];
         for at in plan(1000, Arrivals::Poisson, 1).take_while(|at| *at < Duration::from_secs(10)) {
             spans[(at.as_secs_f64() * 100.0) as usize] += 1;
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_makes_the_same_plan() {
+    fn same_seed_gives_the_same_schedule() {
         let moments = |seed| plan(50, Arrivals::Poisson, seed).take(100).collect::<Vec<_>>();
         assert_eq!(moments(1), moments(1));
         assert_ne!(moments(1), moments(2));

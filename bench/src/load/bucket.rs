@@ -1,51 +1,56 @@
-//! The bucket of a run: how it is found, and what it makes of the settings.
+//! Resolves the bucket of a run and adapts the settings to it.
 //!
-//! In a **strong** bucket a key has one value, on which more than half of its owners agree. There are no levels to choose, and a write
-//! needs no context, so every worker writes every key without reading first. What replaces a value on a condition is a
-//! read-modify-write: it insists on the revision that it has read. If another one was faster, the condition is not met. That is an
-//! answer and no failure, and counts as a [conflict](crate::Conflicts).
+//! In a **strong** bucket, a key has one value, agreed by a majority of its owners. There are no
+//! quorum options and writes need no context, so every worker writes every key without reading
+//! first. A read-modify-write is conditional on the revision that it read. If another write came
+//! first, the condition fails, which counts as a [conflict](crate::Conflicts) and not as a failure.
 
 use atoll_client::{Client, ErrorCode, Kind, QuorumRequest, RequestError, bucket::Definition};
 use atoll_ring::Quorum;
 
-use crate::{Run, RunError, SettingsError};
+use crate::{BenchError, RunSettings, SettingsError};
 
-/// What must be known of a bucket to put load on it.
+/// The properties of a bucket that the load generator needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Bucket {
-    /// Copies of each key.
+pub(crate) struct BenchBucket {
+    /// The replication factor.
     pub copies: u8,
-    /// Whether its owners agree on each change.
+    /// True for a strong bucket.
     pub is_strong: bool,
 }
 
-impl Bucket {
-    /// Finds the bucket of a run, and gives the run as it is carried out there.
+impl BenchBucket {
+    /// Looks up the bucket of a run, and returns it with the effective settings.
     ///
     /// # Errors
-    /// There is none of that name, or the run asks for what it does not have. Nothing was written.
-    pub async fn find(run: &Run, client: &Client) -> Result<(Bucket, Run), RunError> {
+    /// Fails if the bucket does not exist or does not support the settings. Nothing was written.
+    pub async fn find(
+        run: &RunSettings,
+        client: &Client,
+    ) -> Result<(BenchBucket, RunSettings), BenchError> {
         let mut run = run.clone();
         if let (None, Some((name, kind))) = (&run.bucket, run.requests.bucket()) {
             super::create_bucket(client, (name, kind, None)).await?;
             run.bucket = Some(name.into());
         }
         let (bucket, run) = match &run.bucket {
-            None => (Bucket { copies: client.view().bucket_n(), is_strong: false }, run.clone()),
+            None => {
+                (BenchBucket { copies: client.view().bucket_n(), is_strong: false }, run.clone())
+            }
             Some(name) => {
-                let (_, found) = client.bucket_named(name).await.map_err(RunError::NoBucket)?;
+                let (_, found) = client.bucket_named(name).await.map_err(BenchError::NoBucket)?;
                 let is_strong = found.kind == Kind::Strong;
-                (Bucket { copies: found.n, is_strong }, run.inside(&found)?)
+                (BenchBucket { copies: found.n, is_strong }, run.for_bucket(&found)?)
             }
         };
-        Quorum::new(&run.quorum, bucket.copies).map_err(RunError::Quorum)?;
+        Quorum::new(&run.quorum, bucket.copies).map_err(BenchError::Quorum)?;
         Ok((bucket, run))
     }
 }
 
-impl Run {
-    /// The run as it is carried out in this bucket.
-    fn inside(&self, bucket: &Definition) -> Result<Run, SettingsError> {
+impl RunSettings {
+    /// Returns the effective settings in this bucket.
+    fn for_bucket(&self, bucket: &Definition) -> Result<RunSettings, SettingsError> {
         let needed = self.requests.bucket().map(|(_, kind)| kind);
         let is_plain = matches!(bucket.kind, Kind::Register | Kind::Strong);
         if !needed.map_or(is_plain, |needed| needed == bucket.kind) {
@@ -55,32 +60,32 @@ impl Run {
         match bucket.kind {
             Kind::Strong => {
                 let chosen = [
-                    (self.quorum != QuorumRequest::default(), LEVELS),
-                    (self.probing.is_some(), PROBES),
-                    (self.history.is_some(), HISTORY),
+                    (self.quorum != QuorumRequest::default(), STRONG_QUORUM_ERROR),
+                    (self.probing.is_some(), STRONG_PROBES_ERROR),
+                    (self.history.is_some(), STRONG_HISTORY_ERROR),
                 ];
                 match chosen.into_iter().find(|(is_chosen, _)| *is_chosen) {
-                    Some((_, why)) => Err(SettingsError::Strong { why }),
-                    None => Ok(Run { shared_keys: true, ..self.clone() }),
+                    Some((_, reason)) => Err(SettingsError::Strong { reason }),
+                    None => Ok(RunSettings { shared_keys: true, ..self.clone() }),
                 }
             }
             _ => {
                 self.check_writers()?;
                 let quorum = bucket.properties.fill(&self.quorum, bucket.n);
-                Ok(Run { quorum, ..self.clone() })
+                Ok(RunSettings { quorum, ..self.clone() })
             }
         }
     }
 }
 
-const LEVELS: &str = "more than half of the owners agree on each change and every read sees it, so n, r, w, pr, pw, dw, sloppy and \
-                      strict have no meaning; leave them out";
-const PROBES: &str =
-    "every read sees every acknowledged write, however soon it comes, so there is nothing to probe";
-const HISTORY: &str =
-    "the history of a run has no words for revisions yet, so nobody could judge it";
+const STRONG_QUORUM_ERROR: &str = "all reads and writes use a majority, so n, r, w, pr, pw, dw, sloppy and strict have no \
+         meaning; remove them";
+const STRONG_PROBES_ERROR: &str = "every read returns all acknowledged writes, so there is nothing to probe; remove the \
+         probe options";
+const STRONG_HISTORY_ERROR: &str =
+    "benchmark histories cannot record revisions yet; remove --history";
 
-/// Whether a write was answered with: the key has changed since you read it.
+/// Returns true if a conditional write failed because the key changed after it was read.
 pub(crate) fn is_conflict(error: &RequestError) -> bool {
     matches!(error, RequestError::Failed(failure) if failure.code == ErrorCode::ConditionNotMet)
 }
@@ -90,55 +95,63 @@ mod tests {
     use std::time::Duration;
 
     use atoll_client::{
-        Level,
-        bucket::{Name, Properties},
+        ConsistencyLevel,
+        bucket::{BucketName, Properties},
     };
 
     use super::*;
-    use crate::{Pace, Probing};
+    use crate::{LoadPace, Probing};
 
-    fn inside(kind: Kind, run: &Run) -> Result<Run, String> {
-        let properties = Properties { r: Some(Level::Count(1)), ..Properties::default() };
+    fn for_bucket(kind: Kind, run: &RunSettings) -> Result<RunSettings, String> {
+        let properties =
+            Properties { r: Some(ConsistencyLevel::Count(1)), ..Properties::default() };
         let properties = if kind == Kind::Strong { Properties::default() } else { properties };
         let definition = Definition {
-            name: Name::try_from("b".to_owned()).unwrap(),
+            name: BucketName::try_from("b".to_owned()).unwrap(),
             kind,
             n: 3,
             generation: 0,
             properties,
         };
-        run.inside(&definition).map_err(|error| error.to_string())
+        run.for_bucket(&definition).map_err(|error| error.to_string())
     }
 
-    /// What a strong bucket does not have is refused with the reason, and one key is enough for all writers.
+    /// Unsupported settings are rejected with a reason, and all writers can share one key.
     #[test]
-    fn a_strong_bucket_has_no_levels() {
-        let one_key = Run { keys: 1, bucket: Some("b".into()), ..Run::default() };
+    fn strong_bucket_rejects_quorum_probe_and_history_settings() {
+        let one_key = RunSettings { keys: 1, bucket: Some("b".into()), ..RunSettings::default() };
         one_key.check().unwrap();
-        assert!(inside(Kind::Strong, &one_key).unwrap().shared_keys);
-        let refused = |run: Run, why: &str| {
-            let said = inside(Kind::Strong, &run).unwrap_err();
-            assert!(said.starts_with("the bucket is strong: ") && said.contains(why), "{said}");
+        assert!(for_bucket(Kind::Strong, &one_key).unwrap().shared_keys);
+        let refused = |run: RunSettings, reason: &str| {
+            let message = for_bucket(Kind::Strong, &run).unwrap_err();
+            assert!(
+                message.starts_with("the bucket is strong: ") && message.contains(reason),
+                "{message}"
+            );
         };
         for quorum in [
             QuorumRequest { n: Some(3), ..QuorumRequest::default() },
-            QuorumRequest { w: Some(Level::All), ..QuorumRequest::default() },
+            QuorumRequest { w: Some(ConsistencyLevel::All), ..QuorumRequest::default() },
             QuorumRequest { sloppy: Some(true), ..QuorumRequest::default() },
         ] {
-            refused(Run { quorum, ..one_key.clone() }, "no meaning");
+            refused(RunSettings { quorum, ..one_key.clone() }, "no meaning");
         }
         let probing = Probing { after: vec![Duration::ZERO], ..Probing::default() };
-        refused(Run { probing: Some(probing), ..one_key.clone() }, "nothing to probe");
-        refused(Run { history: Some("h".into()), ..one_key }, "revisions");
+        refused(RunSettings { probing: Some(probing), ..one_key.clone() }, "nothing to probe");
+        refused(RunSettings { history: Some("h".into()), ..one_key }, "revisions");
     }
 
-    /// Elsewhere each writer needs a key, and what is not chosen is as the bucket has it.
+    /// In other buckets each writer needs its own key, and unset quorums take the bucket's
+    /// defaults.
     #[test]
-    fn an_eventual_bucket_has_its_own_defaults() {
-        let run = Run { bucket: Some("b".into()), ..Run::default() };
-        assert_eq!(inside(Kind::Register, &run).unwrap().quorum.r, Some(Level::Count(1)));
-        let few = Run { keys: 7, pace: Pace::Closed(Some(8)), ..run.clone() };
-        assert!(inside(Kind::Register, &few).unwrap_err().contains("7 keys cannot be divided"));
-        assert!(inside(Kind::Counter, &run).unwrap_err().contains("counter"));
+    fn eventual_bucket_supplies_default_quorums() {
+        let run = RunSettings { bucket: Some("b".into()), ..RunSettings::default() };
+        assert_eq!(
+            for_bucket(Kind::Register, &run).unwrap().quorum.r,
+            Some(ConsistencyLevel::Count(1))
+        );
+        let few = RunSettings { keys: 7, pace: LoadPace::Closed(Some(8)), ..run.clone() };
+        assert!(for_bucket(Kind::Register, &few).unwrap_err().contains("7 keys cannot be divided"));
+        assert!(for_bucket(Kind::Counter, &run).unwrap_err().contains("counter"));
     }
 }

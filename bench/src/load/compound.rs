@@ -1,85 +1,89 @@
-//! Operations that are more than a read or a write of something that is there.
+//! Inserts and read-modify-writes.
 //!
-//! **An insert** writes a key that nobody has written, so it replaces nothing and needs no context. It is done by the session to
-//! which the new key belongs, whoever's turn it was: later updates of the key are that session's.
+//! **An insert** writes a new key, so it needs no context. It is performed by the session that owns
+//! the new key, regardless of which session generated it, because that session performs all later
+//! updates.
 //!
-//! **A read-modify-write** passes what its read has found, as an application would. If that read was stale, the new value stands
-//! beside the one that was missed: siblings in a report are the price of fast reads, and are not hidden by passing more
-//! than was read. In a strong bucket it insists on the revision that was read, and changes nothing if there is another one.
+//! **A read-modify-write** passes the context of its read, as an application would. If the read was
+//! stale, the new value becomes a sibling of the missed one. Such siblings are a real cost of fast
+//! reads, so they are not hidden by passing a larger context. In a strong bucket, the write is
+//! conditional on the revision that was read.
 
 use std::time::Duration;
 
-use atoll_client::{Effect, NodeId, RequestError};
+use atoll_client::{NodeId, RequestError, WriteEffect};
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::load::{
     bucket::is_conflict,
-    window::Due,
-    worker::{Replaces, Worker, Write, covers},
+    window::ScheduledStart,
+    worker::{LoadWorker, LoadWrite, WriteContext, covers},
 };
 
-/// A read-modify-write that is about to be done.
-pub(crate) struct Rewrite {
+/// A pending read-modify-write.
+pub(crate) struct ReadModifyWriteOp {
     pub session: u32,
     pub key: u32,
-    /// Who coordinates the read.
+    /// The coordinator of the read.
     pub via: Option<NodeId>,
     pub value: Bytes,
 }
 
-impl Worker {
-    /// Writes a new key. It can be drawn from then on, also if that has failed.
+impl LoadWorker {
+    /// Writes a new key. The key can be selected afterward, even if the write failed.
     pub async fn insert(
         &mut self,
         value: Bytes,
-        due: Due,
-        counts: Option<Duration>,
+        scheduled: ScheduledStart,
+        measured_at: Option<Duration>,
     ) -> Result<(), RequestError> {
         let (session, key) = self.load.new_key();
-        let turn = self.load.known.borrow_mut()[key as usize].begin();
-        let write = Write { session, key, value, replaces: Replaces::Read(None), turn };
-        let done = self.write(write, due, counts).await;
+        let ticket = self.load.contexts.borrow_mut()[key as usize].begin();
+        let write = LoadWrite { session, key, value, replaces: WriteContext::Read(None), ticket };
+        let result = self.write(write, scheduled, measured_at).await;
         self.load.keys.borrow_mut().inserted(key);
-        done
+        result
     }
 
     /// Reads a key and replaces what was found.
     pub async fn read_modify_write(
         &mut self,
-        rewrite: Rewrite,
-        due: Due,
-        counts: Option<Duration>,
+        operation: ReadModifyWriteOp,
+        scheduled: ScheduledStart,
+        measured_at: Option<Duration>,
     ) -> Result<(), RequestError> {
-        let Rewrite { session, key, via, value } = rewrite;
-        let began = Instant::now();
-        // from before the read on: a write that comes between the two is not covered by what was read
-        let turn = self.load.known.borrow_mut()[key as usize].begin();
-        let done = match self.read(session, key, via, due, counts).await {
+        let ReadModifyWriteOp { session, key, via, value } = operation;
+        let started_at = Instant::now();
+        // The ticket is taken before the read, because the read does not cover a write between the
+        // two.
+        let ticket = self.load.contexts.borrow_mut()[key as usize].begin();
+        let result = match self.read(session, key, via, scheduled, measured_at).await {
             Ok(found) => {
-                let own = self.load.known.borrow()[key as usize].token.clone();
+                let own = self.load.contexts.borrow()[key as usize].token.clone();
                 let found_token = found.as_ref().map(|found| &found.token);
-                let turn = match own {
-                    Some(own) if !covers(found_token, &own.token) => turn.beside_another(),
-                    Some(_) | None => turn,
+                let ticket = match own {
+                    Some(own) if !covers(found_token, &own.token) => ticket.as_sibling(),
+                    Some(_) | None => ticket,
                 };
-                let write = Write { session, key, value, replaces: Replaces::Read(found), turn };
-                self.write(write, Due::Whenever, counts).await
+                let write =
+                    LoadWrite { session, key, value, replaces: WriteContext::Read(found), ticket };
+                self.write(write, ScheduledStart::Immediate, measured_at).await
             }
             Err(error) => {
-                self.load.known.borrow_mut()[key as usize].failed(&Effect::NotApplied);
+                self.load.contexts.borrow_mut()[key as usize].failed(&WriteEffect::NotApplied);
                 Err(error)
             }
         };
-        if counts.is_some() {
+        if measured_at.is_some() {
             let rewrites = &mut self.load.measure.borrow_mut().rewrites;
-            let took = began.elapsed();
-            match &done {
-                Ok(()) => rewrites.succeeded(due.latency(took), took),
-                Err(error) if is_conflict(error) => {} // counted as that
+            let elapsed = started_at.elapsed();
+            match &result {
+                Ok(()) => rewrites.succeeded(scheduled.latency(elapsed), elapsed),
+                Err(error) if is_conflict(error) => {} // counted as a conflict
                 Err(error) => rewrites.failed(error),
             }
         }
-        done
+        result
     }
 }

@@ -1,126 +1,130 @@
-//! What a writer knows of a key, and with it what its next put replaces.
+//! Tracks the causal context that a writer passes with its next put of each key.
 //!
-//! A put normally passes the context of its writer's last put of that key. If that is not known (the first put),
-//! if the last put ended without a clear effect, or if two puts overlapped (in an open loop they do), it reads first.
-//! Such puts may be stored or may still be, and only reading gives a context that covers them; without one the next put
-//! would stand beside them as a sibling. If the read does not cover our own last acknowledged put (it was stale), our
-//! old context is passed: siblings then, but truthful ones, and nothing that was acknowledged is forgotten.
+//! A put normally passes the context of the writer's previous put of that key. The writer reads
+//! first if it has no context, if the previous put had an unknown outcome, or if two puts
+//! overlapped (as they can in an open loop). Such puts may be stored, and only a read yields a
+//! context that covers them; otherwise the next put would become their sibling. If the read is
+//! stale and does not cover the writer's last acknowledged put, the old context is passed instead.
+//! That may create siblings, but loses no acknowledged write.
 
 //!
-//! A strong key has no contexts. Its revisions follow from each other, so here they are the events of one actor, and whoever
-//! knows one knows all before it. The judges of staleness need nothing else.
+//! A strong key has no contexts. Its revisions are totally ordered, so they are modeled as the dots
+//! of a single actor, where each revision covers all earlier ones. That is sufficient for the
+//! staleness checks.
 
 use atoll_check::Op;
 use atoll_client::{
-    Actor, Context, ContextToken, Dot, Effect, GetReply, Receipt, Value, WriteReply,
+    Actor, CausalContext, ContextToken, Dot, GetReply, Receipt, SiblingValue, WriteEffect,
+    WriteReply,
 };
 
-/// A context, and the operation whose answer it came with; 0 in runs that are not recorded.
+/// A context token and the operation that returned it (0 if no history is recorded).
 #[derive(Clone, Debug)]
-pub(crate) struct Token {
+pub(crate) struct SourcedContext {
     pub token: ContextToken,
     pub from: Op,
-    /// The revision that was read, of a strong key: what replaces it insists on that.
+    /// For a strong key, the revision that was read. The following write is conditional on it.
     pub revision: Option<u64>,
 }
 
-/// What a writer knows of a key.
+/// A writer's context for one key.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KnownContexts {
-    /// Covers our last acknowledged put.
-    pub token: Option<Token>,
-    /// Whether that was also our last put of all, and alone.
+    /// A context that covers the last acknowledged put.
+    pub token: Option<SourcedContext>,
+    /// True if that put was also the latest one and did not overlap another.
     pub certain: bool,
-    /// Puts that have begun.
-    begun: u32,
-    /// Puts that have begun and not ended.
-    under_way: u32,
+    /// The number of puts started.
+    started: u32,
+    /// The number of puts in flight.
+    in_flight: u32,
 }
 
-/// What an answer knows of a key; `None` if a limit has cut that off.
-pub(crate) fn known_to(reply: &GetReply) -> Option<Context> {
+/// Returns the context of a read, or `None` if it was omitted because of a size limit.
+pub(crate) fn reply_context(reply: &GetReply) -> Option<CausalContext> {
     if let Some(revision) = revision(&reply.receipt) {
-        return Some(up_to(revision));
+        return Some(context_up_to(revision));
     }
     match &reply.context {
         Some(token) => token.peek().ok(),
-        None => reply.values.is_empty().then(Context::new), // never heard of the key
+        None => reply.values.is_empty().then(CausalContext::new), // the key was never written
     }
 }
 
-/// The writes whose values an answer shows.
-pub(crate) fn shown_by(reply: &GetReply) -> Vec<Dot> {
+/// Returns the dots of the values that a read returned.
+pub(crate) fn returned_dots(reply: &GetReply) -> Vec<Dot> {
     let revision = revision(&reply.receipt);
-    let dot = |value: &Value| revision.map_or_else(|| value.dot.clone(), dot_of);
+    let dot = |value: &SiblingValue| revision.map_or_else(|| value.dot.clone(), revision_dot);
     reply.values.iter().map(dot).collect()
 }
 
-/// An acknowledged write, and what its answer stands for; nothing, if we cannot read that.
-pub(crate) fn written(reply: &WriteReply) -> (Dot, Context) {
+/// Returns the dot and the context of an acknowledged write. The context is empty if it cannot be
+/// decoded.
+pub(crate) fn write_dot_and_context(reply: &WriteReply) -> (Dot, CausalContext) {
     match revision(&reply.receipt) {
-        Some(revision) => (dot_of(revision), up_to(revision)),
+        Some(revision) => (revision_dot(revision), context_up_to(revision)),
         None => (reply.dot.clone(), reply.context.peek().unwrap_or_default()),
     }
 }
 
-/// The revision in an answer about a strong key.
+/// Returns the revision in a receipt for a strong key.
 pub(crate) fn revision(receipt: &Receipt) -> Option<u64> {
-    receipt.agreed.as_ref().map(|agreed| agreed.revision)
+    receipt.consensus.as_ref().map(|agreed| agreed.revision)
 }
 
-fn dot_of(revision: u64) -> Dot {
+fn revision_dot(revision: u64) -> Dot {
     Dot { actor: Actor::new(0, 0), counter: revision }
 }
 
-fn up_to(revision: u64) -> Context {
-    let mut known = Context::new();
+fn context_up_to(revision: u64) -> CausalContext {
+    let mut context = CausalContext::new();
     if revision > 0 {
-        known.add_interval(Actor::new(0, 0), 0, revision);
+        context.add_interval(Actor::new(0, 0), 0, revision);
     }
-    known
+    context
 }
 
-/// A put that has begun: what is needed to know at its end whether it was alone.
+/// Identifies a put in flight, to determine at its end whether it overlapped another.
 #[derive(Clone, Copy)]
-pub(crate) struct Turn {
+pub(crate) struct PutTicket {
     number: u32,
-    began_alone: bool,
+    started_alone: bool,
     /// Whether its context covers our last acknowledged put.
     replaces_own: bool,
 }
 
-impl Turn {
-    /// The put passes a context that does not cover our last acknowledged one: the two will stand side by side, and only a read
-    /// gives a context that covers both.
-    pub fn beside_another(self) -> Turn {
-        Turn { replaces_own: false, ..self }
+impl PutTicket {
+    /// Marks a put whose context does not cover the last acknowledged put. The two become siblings,
+    /// and only a read yields a context that covers both.
+    pub fn as_sibling(self) -> PutTicket {
+        PutTicket { replaces_own: false, ..self }
     }
 
-    /// Whether no other put of the key was under way when this one began.
-    pub fn began_alone(self) -> bool {
-        self.began_alone
+    /// Returns true if no other put of the key was in flight when this one started.
+    pub fn started_alone(self) -> bool {
+        self.started_alone
     }
 }
 
 impl KnownContexts {
-    /// A put begins.
-    pub fn begin(&mut self) -> Turn {
-        self.begun = self.begun.wrapping_add(1);
-        self.under_way += 1;
-        Turn { number: self.begun, began_alone: self.under_way == 1, replaces_own: true }
+    /// Records the start of a put.
+    pub fn begin(&mut self) -> PutTicket {
+        self.started = self.started.wrapping_add(1);
+        self.in_flight += 1;
+        PutTicket { number: self.started, started_alone: self.in_flight == 1, replaces_own: true }
     }
 
-    /// The put of this turn was acknowledged.
-    pub fn acknowledged(&mut self, turn: Turn, token: Token) {
-        self.under_way -= 1;
+    /// Records that a put was acknowledged.
+    pub fn acknowledged(&mut self, ticket: PutTicket, token: SourcedContext) {
+        self.in_flight -= 1;
         self.token = Some(token);
-        self.certain = turn.began_alone && turn.replaces_own && turn.number == self.begun;
+        self.certain = ticket.started_alone && ticket.replaces_own && ticket.number == self.started;
     }
 
-    /// It was not.
-    pub fn failed(&mut self, effect: &Effect) {
-        self.under_way -= 1;
-        self.certain &= *effect == Effect::NotApplied;
+    /// Records that a put failed.
+    pub fn failed(&mut self, effect: &WriteEffect) {
+        self.in_flight -= 1;
+        self.certain &= *effect == WriteEffect::NotApplied;
     }
 }
 
@@ -130,24 +134,24 @@ mod tests {
 
     use super::*;
 
-    /// After puts that overlapped, or one whose end is unknown, a writer reads first; after one that was alone, or one
-    /// that was surely not applied, it goes on with what it knows. `b` begins a put, `a`, `n`, `u` end the oldest one:
-    /// acknowledged, not applied, unknown.
+    /// In the scripts, `b` starts a put, and `a`, `n` and `u` end the oldest one as acknowledged,
+    /// not applied or unknown.
     #[test]
-    fn a_writer_knows_when_it_must_read_first() {
-        let token = Token { token: ContextToken::from(Bytes::new()), from: 0, revision: None };
+    fn writer_reads_first_after_overlapping_or_unknown_puts() {
+        let token =
+            SourcedContext { token: ContextToken::from(Bytes::new()), from: 0, revision: None };
         let check = |script: &str, certain: bool| {
-            let (mut known, mut under_way) = (KnownContexts::default(), Vec::new());
+            let (mut known, mut in_flight) = (KnownContexts::default(), Vec::new());
             for step in script.chars() {
                 if step == 'b' {
-                    under_way.push(known.begin());
+                    in_flight.push(known.begin());
                     continue;
                 }
-                let turn = under_way.remove(0);
+                let ticket = in_flight.remove(0);
                 match step {
-                    'a' => known.acknowledged(turn, token.clone()),
-                    'n' => known.failed(&Effect::NotApplied),
-                    _ => known.failed(&Effect::Unknown),
+                    'a' => known.acknowledged(ticket, token.clone()),
+                    'n' => known.failed(&WriteEffect::NotApplied),
+                    _ => known.failed(&WriteEffect::Unknown),
                 }
             }
             assert_eq!(known.certain, certain, "{script}");
@@ -165,8 +169,8 @@ mod tests {
         check("bababba", false);
 
         let mut known = KnownContexts::default();
-        let turn = known.begin().beside_another();
-        known.acknowledged(turn, token.clone());
-        assert!(!known.certain, "what stands beside it is not in the context");
+        let ticket = known.begin().as_sibling();
+        known.acknowledged(ticket, token.clone());
+        assert!(!known.certain, "the context does not cover the sibling");
     }
 }

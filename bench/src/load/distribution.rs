@@ -1,17 +1,19 @@
-//! Zipf's law: the k-th most popular key is wanted in proportion to 1 / k^0.99.
+//! The Zipf distribution: the k-th most popular key is selected with a probability proportional to
+//! 1 / k^0.99.
 //!
-//! Drawn exactly and without tables. The formula by Gray et al. that YCSB uses is an approximation with a setup linear in the
-//! number of keys.
+//! Sampling is exact and needs no tables. YCSB uses the formula by Gray et al., an approximation
+//! whose setup time is linear in the number of keys.
 //!
-//! YCSB also scrambles the ranks, so that popular keys are not neighbours. Here a key's place on the ring is a hash of
-//! its name, which does that already: popular keys lie in all partitions. But its scrambling has a second effect. It draws one
-//! of [`YCSB_RANKS`] ranks, however few keys there are, and hashes that onto a key; so the most popular keys get less than the law
-//! would give them, and the rest is spread evenly. Whoever compares figures wants that, too, see `Distribution::Scrambled`.
+//! YCSB also scrambles the ranks so that popular keys are not adjacent. Atoll hashes keys onto the
+//! ring, which already spreads them over all partitions. But scrambling has a second effect: YCSB
+//! draws one of [`YCSB_RANKS`] ranks, regardless of the number of keys, and hashes it to a key. The
+//! most popular keys thus get less traffic than under Zipf's law, and the rest is spread evenly.
+//! For results comparable to YCSB, use `Distribution::Scrambled`.
 
 use rand::Rng;
 use rand_distr::Distribution as _;
 
-/// Ranks 0 to count - 1, rank 0 the most popular one.
+/// A Zipf distribution over the ranks 0 to count - 1. Rank 0 is the most popular.
 #[derive(Clone, Copy, Debug)]
 pub struct Zipf {
     count: f64,
@@ -25,27 +27,27 @@ pub const EXPONENT: f64 = 0.99;
 pub(crate) const YCSB_RANKS: u64 = 10_000_000_000;
 
 impl Zipf {
-    /// A law over `count` ranks, at least one.
+    /// Creates a distribution over `count` ranks, at least one.
     pub fn new(count: u32) -> Zipf {
-        Zipf::over(count.into())
+        Zipf::with_ranks(count.into())
     }
 
-    /// The same over more ranks than there can be keys; exact up to 2^53.
-    pub(crate) fn over(count: u64) -> Zipf {
+    /// Like `new`, for more ranks than there can be keys. Exact up to 2^53.
+    pub(crate) fn with_ranks(count: u64) -> Zipf {
         let count = count as f64;
-        let law = rand_distr::Zipf::new(count, EXPONENT).expect("somebody must be first");
+        let law = rand_distr::Zipf::new(count, EXPONENT).expect("at least one rank");
         Zipf { count, law }
     }
 
-    /// A rank.
-    pub fn draw(&self, dice: &mut impl Rng) -> u32 {
-        u32::try_from(self.draw_wide(dice)).expect("there are no more ranks than keys")
+    /// Samples a rank.
+    pub fn draw(&self, rng: &mut impl Rng) -> u32 {
+        u32::try_from(self.draw_wide(rng)).expect("there are no more ranks than keys")
     }
 
-    /// A rank of a law over many.
-    pub(crate) fn draw_wide(&self, dice: &mut impl Rng) -> u64 {
-        // the law counts from 1, and rounding may take it one beyond the last rank: issue 54 of rand_distr
-        self.law.sample(dice).min(self.count) as u64 - 1
+    /// Samples a rank that may not fit in a `u32`.
+    pub(crate) fn draw_wide(&self, rng: &mut impl Rng) -> u64 {
+        // Samples start at 1, and rounding may exceed the last rank by one (rand_distr issue 54).
+        self.law.sample(rng).min(self.count) as u64 - 1
     }
 }
 
@@ -55,20 +57,20 @@ mod tests {
 
     use super::*;
 
-    /// Drawn often enough, every rank comes as often as the law says: chi-square within five standard deviations.
+    /// The chi-square statistic must be within five standard deviations.
     #[test]
-    fn ranks_come_as_often_as_the_law_says() {
+    fn rank_frequencies_follow_zipfs_law() {
         for count in [1, 2, 3, 10, 100, 1000] {
-            let (zipf, mut dice) = (Zipf::new(count), SmallRng::seed_from_u64(7));
-            let mut seen = vec![0u32; count as usize];
+            let (zipf, mut rng) = (Zipf::new(count), SmallRng::seed_from_u64(7));
+            let mut observed = vec![0u32; count as usize];
             for _ in 0..DRAWS {
-                seen[zipf.draw(&mut dice) as usize] += 1;
+                observed[zipf.draw(&mut rng) as usize] += 1;
             }
             let law = law(count);
-            let distance: f64 = (seen.iter().zip(&law))
-                .map(|(seen, share)| {
+            let distance: f64 = (observed.iter().zip(&law))
+                .map(|(observed, share)| {
                     let expected = share * f64::from(DRAWS);
-                    (f64::from(*seen) - expected).powi(2) / expected
+                    (f64::from(*observed) - expected).powi(2) / expected
                 })
                 .sum();
             let freedom = f64::from(count - 1);
@@ -79,33 +81,37 @@ mod tests {
 
     /// With many keys no single rank can be checked, but the head, the middle and the tail can.
     #[test]
-    fn a_hundred_thousand_keys_have_the_right_head_and_tail() {
+    fn head_and_tail_frequencies_are_correct_for_100_000_keys() {
         let count = 100_000;
-        let (zipf, mut dice) = (Zipf::new(count), SmallRng::seed_from_u64(7));
+        let (zipf, mut rng) = (Zipf::new(count), SmallRng::seed_from_u64(7));
         let bounds = [1, 2, 10, 64, 1000, 10_000, count];
-        let mut seen = [0u32; 7];
+        let mut observed = [0u32; 7];
         for _ in 0..DRAWS {
-            let rank = zipf.draw(&mut dice);
+            let rank = zipf.draw(&mut rng);
             assert!(rank < count);
-            for (bound, seen) in bounds.iter().zip(&mut seen) {
-                *seen += u32::from(rank < *bound);
+            for (bound, observed) in bounds.iter().zip(&mut observed) {
+                *observed += u32::from(rank < *bound);
             }
         }
         let law = law(count);
-        for (bound, seen) in bounds.into_iter().zip(seen) {
+        for (bound, observed) in bounds.into_iter().zip(observed) {
             let expected: f64 = law[..bound as usize].iter().sum();
-            let share = f64::from(seen) / f64::from(DRAWS);
+            let share = f64::from(observed) / f64::from(DRAWS);
             let sigma = (expected * (1.0 - expected) / f64::from(DRAWS)).sqrt();
             assert!((share - expected).abs() <= 5.0 * sigma + 1e-9, "first {bound}: {share}");
         }
-        assert!((law[0] - 0.08).abs() < 0.005, "as the documentation of EXPONENT says: {}", law[0]);
+        assert!(
+            (law[0] - 0.08).abs() < 0.005,
+            "must match the documentation of EXPONENT: {}",
+            law[0]
+        );
     }
 
     #[test]
     fn the_same_seed_draws_the_same_ranks() {
         let draw = |seed| {
-            let (zipf, mut dice) = (Zipf::new(1000), SmallRng::seed_from_u64(seed));
-            (0..100).map(|_| zipf.draw(&mut dice)).collect::<Vec<_>>()
+            let (zipf, mut rng) = (Zipf::new(1000), SmallRng::seed_from_u64(seed));
+            (0..100).map(|_| zipf.draw(&mut rng)).collect::<Vec<_>>()
         };
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
@@ -113,7 +119,7 @@ mod tests {
 
     const DRAWS: u32 = 200_000;
 
-    /// The law, written down once more in the plainest way.
+    /// Returns the probability of each rank, computed directly as a reference.
     fn law(count: u32) -> Vec<f64> {
         let weights: Vec<f64> =
             (1..=count).map(|rank| 1.0 / f64::from(rank).powf(EXPONENT)).collect();

@@ -1,77 +1,83 @@
-//! When the load is over: is all there that was acknowledged, and nothing that was replaced?
+//! Checks after the load that all acknowledged writes are present and no overwritten value has
+//! returned.
 //!
-//! Staleness passes, loss does not. So a sample of the written keys is read from *all* their owners, strictly, again and again
-//! until everything is as it should be, or until [`PATIENCE`] is over. What is missing then is missing on every owner.
+//! Staleness is temporary, but loss is permanent. A sample of the written keys is therefore read
+//! from *all* owners with a strict quorum, repeatedly, until every key is correct or
+//! [`CHECK_TIMEOUT`] expires. A write that is still missing then is missing on every owner.
 
 use std::{rc::Rc, time::Duration};
 
-use atoll_client::{Context, Dot};
+use atoll_client::{CausalContext, Dot};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
 };
 
 use crate::{
-    Aftermath,
+    DurabilityCheckResult,
     load::{
-        contexts::{known_to, shown_by},
-        shared::Load,
+        contexts::{reply_context, returned_dots},
+        shared::LoadState,
     },
-    staleness::history::Fate,
+    staleness::history::KeyDurability,
 };
 
-/// Reads up to [`KEYS_MAX`] of the keys that the run has written, spread over all, when nobody writes any more. Needs a `LocalSet`
-/// around it.
-pub(crate) async fn look(load: &Rc<Load>) -> Aftermath {
+/// Checks an evenly spaced sample of up to [`KEYS_MAX`] written keys. Must run in a `LocalSet`,
+/// after all writes have stopped.
+pub(crate) async fn run(load: &Rc<LoadState>) -> DurabilityCheckResult {
     let written = load.history.borrow().written();
     let count = written.len().min(KEYS_MAX);
-    let mut open: Vec<u32> =
+    let mut pending: Vec<u32> =
         (0..count).map(|index| written[index * written.len() / count]).collect();
-    let began = Instant::now();
-    let mut found = Aftermath { keys: open.len() as u64, ..Aftermath::default() };
+    let started_at = Instant::now();
+    let mut result =
+        DurabilityCheckResult { keys: pending.len() as u64, ..DurabilityCheckResult::default() };
     loop {
-        (found.lost, found.came_back, found.unread) = (0, 0, 0);
-        let mut still_open = Vec::new();
-        for some in open.chunks(AT_A_TIME) {
+        (result.lost, result.resurrected, result.unread) = (0, 0, 0);
+        let mut still_pending = Vec::new();
+        for batch in pending.chunks(MAX_CONCURRENT_READS) {
             let mut reading = JoinSet::new();
-            for key in some {
+            for key in batch {
                 reading.spawn_local(read(load.clone(), *key));
             }
             while let Some(read) = reading.join_next().await {
-                let (key, seen) = read.expect("reading does not panic");
-                let fate =
-                    seen.map(|(seen, values)| load.history.borrow().fate(key, &seen, &values));
-                match fate {
-                    Some(Fate::Kept) => continue,
-                    Some(Fate::Lost(writes)) => found.lost += writes,
-                    Some(Fate::CameBack(writes)) => found.came_back += writes,
-                    None => found.unread += 1,
+                let (key, observed) = read.expect("reading does not panic");
+                let outcome = observed.map(|(observed, values)| {
+                    load.history.borrow().durability(key, &observed, &values)
+                });
+                match outcome {
+                    Some(KeyDurability::Intact) => continue,
+                    Some(KeyDurability::Lost(writes)) => result.lost += writes,
+                    Some(KeyDurability::Resurrected(writes)) => result.resurrected += writes,
+                    None => result.unread += 1,
                 }
-                still_open.push(key);
+                still_pending.push(key);
             }
         }
-        open = still_open;
-        if open.is_empty() {
-            found.settled_s = Some(began.elapsed().as_secs_f64());
-            return found;
+        pending = still_pending;
+        if pending.is_empty() {
+            result.settled_s = Some(started_at.elapsed().as_secs_f64());
+            return result;
         }
-        if began.elapsed() >= PATIENCE {
-            return found;
+        if started_at.elapsed() >= CHECK_TIMEOUT {
+            return result;
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-/// What all owners together know of a key, and the values they show; `None` if one of them does not answer.
-async fn read(load: Rc<Load>, key: u32) -> (u32, Option<(Context, Vec<Dot>)>) {
-    let answer = load.get_from_all_owners(key, load.names().of(key)).await;
-    let seen = answer.ok().and_then(|reply| Some((known_to(&reply)?, shown_by(&reply))));
-    (key, seen)
+/// Returns the joined context and the values of a key on all owners, or `None` if one does not
+/// respond.
+async fn read(load: Rc<LoadState>, key: u32) -> (u32, Option<(CausalContext, Vec<Dot>)>) {
+    let answer = load.get_from_all_owners(key, load.names().get(key)).await;
+    let observed =
+        answer.ok().and_then(|reply| Some((reply_context(&reply)?, returned_dots(&reply))));
+    (key, observed)
 }
 
-/// Most keys that are looked at after a run.
+/// The maximum number of keys checked.
 const KEYS_MAX: usize = 1000;
-const AT_A_TIME: usize = 32;
-/// Hints are delivered and owners compared within this time, unless there is much to do.
-const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(500);
+const MAX_CONCURRENT_READS: usize = 32;
+/// Enough for hinted handoff and anti-entropy, unless there is a large backlog.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(500);

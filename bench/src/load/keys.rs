@@ -1,15 +1,15 @@
-//! The keys of a run: their names, how often each is drawn, who writes which, and how they become more.
+//! The keys of a run: their names, their distribution, their assignment to writers, and inserts.
 //!
-//! A key's index is its popularity: under Zipf's law key 0 is the most wanted one. Unless keys are shared, worker `i` of
-//! `W` writes the keys with `index % W == i` and nobody else does, so that its last put's context covers everything that
-//! was acknowledged there.
+//! A key's index is its popularity rank: under Zipf's law, key 0 is the most popular. Unless keys
+//! are shared, worker `i` of `W` is the only writer of the keys with `index % W == i`, so the
+//! context of its last put covers all acknowledged writes of that key.
 //!
-//! A worker draws its own key by drawing any key and moving within the group of `W` neighbours to the one that is its
-//! own. So each group is written as often as the law says; within a group, writes are spread evenly. Reads follow the
-//! law key by key.
+//! To select one of its own keys, a worker draws any key and takes its own key from that group of
+//! `W` adjacent indexes. Writes therefore follow the distribution per group and are uniform within
+//! a group. Reads follow the distribution per key.
 //!
-//! **Inserts.** A new key has the next index, and is written by the session to which that index belongs, whoever's turn it
-//! was. It can be drawn when its insert and all earlier ones have ended, as in YCSB: nobody asks for what he cannot know of.
+//! **Inserts.** A new key gets the next index and is written by the session that owns that index.
+//! As in YCSB, it can be selected only after its insert and all earlier ones have finished.
 
 use std::collections::BTreeSet;
 
@@ -17,81 +17,82 @@ use rand::Rng;
 
 use crate::{Distribution, Zipf, load::distribution};
 
-/// How many keys, how popular, and how they are divided among the writers.
+/// Selects keys by popularity and divides them among the writers.
 #[derive(Clone, Debug)]
-pub struct Keys {
-    /// Those that can be drawn: all below it.
+pub struct KeyChooser {
+    /// The number of keys that can be selected.
     count: u32,
-    /// The index of the next new one.
+    /// The index of the next new key.
     next: u32,
-    /// Inserts that have ended before an earlier one has.
+    /// Inserts that finished while an earlier one was still in flight.
     ended: BTreeSet<u32>,
     writers: u32,
     distribution: Distribution,
-    /// Of as many ranks as there are keys; for [`Distribution::Scrambled`] of as many as YCSB has.
+    /// One rank per key, or YCSB's number of ranks for [`Distribution::Scrambled`].
     zipf: Zipf,
 }
 
-impl Keys {
-    /// `count` keys divided among `writers`; at least one of each.
-    pub fn new(count: u32, writers: u32, distribution: Distribution) -> Keys {
+impl KeyChooser {
+    /// Divides `count` keys among `writers`. Both must be at least 1.
+    pub fn new(count: u32, writers: u32, distribution: Distribution) -> KeyChooser {
         assert!(count > 0 && writers > 0, "checked with the settings");
         let zipf = match distribution {
-            Distribution::Scrambled => Zipf::over(distribution::YCSB_RANKS),
+            Distribution::Scrambled => Zipf::with_ranks(distribution::YCSB_RANKS),
             Distribution::Uniform
             | Distribution::Zipf
             | Distribution::Latest
             | Distribution::Hotspot { .. } => Zipf::new(count),
         };
-        Keys { count, next: count, ended: BTreeSet::new(), writers, distribution, zipf }
+        KeyChooser { count, next: count, ended: BTreeSet::new(), writers, distribution, zipf }
     }
 
-    /// Any key, drawn by its popularity.
-    pub fn any(&self, dice: &mut impl Rng) -> u32 {
+    /// Selects any key by popularity.
+    pub fn any(&self, rng: &mut impl Rng) -> u32 {
         match self.distribution {
-            Distribution::Uniform => dice.random_range(0..self.count),
-            Distribution::Zipf => self.zipf.draw(dice),
-            Distribution::Scrambled => match u32::try_from(self.zipf.draw_wide(dice)) {
+            Distribution::Uniform => rng.random_range(0..self.count),
+            Distribution::Zipf => self.zipf.draw(rng),
+            Distribution::Scrambled => match u32::try_from(self.zipf.draw_wide(rng)) {
                 Ok(rank) if rank < self.count => rank,
-                Ok(_) | Err(_) => dice.random_range(0..self.count),
+                Ok(_) | Err(_) => rng.random_range(0..self.count),
             },
-            Distribution::Latest => self.count - 1 - self.zipf.draw(dice),
+            Distribution::Latest => self.count - 1 - self.zipf.draw(rng),
             Distribution::Hotspot { ops_percent, keys_percent } => {
                 let hot = u64::from(self.count) * u64::from(keys_percent) / 100;
-                let hot = u32::try_from(hot).expect("a part of them").max(1);
-                match dice.random_ratio(ops_percent.into(), 100) || hot == self.count {
-                    true => dice.random_range(0..hot),
-                    false => dice.random_range(hot..self.count),
+                let hot = u32::try_from(hot).expect("a subset of the keys").max(1);
+                match rng.random_ratio(ops_percent.into(), 100) || hot == self.count {
+                    true => rng.random_range(0..hot),
+                    false => rng.random_range(hot..self.count),
                 }
             }
         }
     }
 
-    /// A key of this writer, drawn by its popularity. There must be at least as many keys as writers.
-    pub fn own(&self, writer: u32, dice: &mut impl Rng) -> u32 {
+    /// Selects one of this writer's keys by popularity. There must be at least as many keys as
+    /// writers.
+    pub fn own(&self, writer: u32, rng: &mut impl Rng) -> u32 {
         assert!(self.count >= self.writers, "checked with the settings: every writer has a key");
-        let drawn = self.any(dice);
+        let drawn = self.any(rng);
         let own = drawn - drawn % self.writers + writer;
         if own < self.count { own } else { own - self.writers } // the last group may be short
     }
 
-    /// All keys of this writer.
-    pub fn all_of(&self, writer: u32) -> impl Iterator<Item = u32> + use<> {
+    /// Returns all keys of this writer.
+    pub fn owned_by(&self, writer: u32) -> impl Iterator<Item = u32> + use<> {
         (writer..self.count).step_by(self.writers as usize)
     }
 
-    /// Whose a key is.
+    /// Returns the writer of a key.
     pub fn writer_of(&self, key: u32) -> u32 {
         key % self.writers
     }
 
-    /// A new key, whose insert begins now.
+    /// Allocates the index for an insert.
     pub fn insert(&mut self) -> u32 {
         self.next += 1;
         self.next - 1
     }
 
-    /// The insert of this key has ended, well or not: somebody may look for it.
+    /// Records that an insert has finished, successfully or not, so that the key can be selected.
     pub fn inserted(&mut self, key: u32) {
         self.ended.insert(key);
         while self.ended.remove(&self.count) {
@@ -102,70 +103,71 @@ impl Keys {
         }
     }
 
-    /// How many there are, with those whose insert has not ended.
-    pub fn begun(&self) -> u32 {
+    /// Returns the number of keys, including those whose insert is in flight.
+    pub fn allocated(&self) -> u32 {
         self.next
     }
 }
 
-/// The names of a run's keys: those that all runs share, and those that this run inserts.
+/// Formats the names of a run's keys: those shared by all runs, and those that this run inserts.
 ///
-/// An insert replaces nothing, so its key must be one that no earlier run has left behind.
+/// An insert passes no context, so its key must not exist from an earlier run.
 #[derive(Clone, Debug)]
-pub(crate) struct Names {
+pub(crate) struct KeyNames {
     shared: KeyName,
     own: KeyName,
-    /// From this index on.
+    /// The first index that has a run-specific name.
     own_from: u32,
 }
 
-impl Names {
-    /// For a run with this number, which inserts the keys from `own_from` on; from 0 on if it shares none.
-    pub fn new(number: u32, own_from: u32) -> Names {
-        Names { shared: KeyName::new(), own: KeyName::of_run(number), own_from }
+impl KeyNames {
+    /// Creates the names for run `number`. Keys from `own_from` on are specific to the run; 0 means
+    /// all.
+    pub fn new(number: u32, own_from: u32) -> KeyNames {
+        KeyNames { shared: KeyName::new(), own: KeyName::for_run(number), own_from }
     }
 
-    /// The name of a key, good until the next one is asked for.
-    pub fn of(&mut self, index: u32) -> &[u8] {
-        if index < self.own_from { self.shared.of(index) } else { self.own.of(index) }
+    /// Returns the name of a key, valid until the next call.
+    pub fn get(&mut self, index: u32) -> &[u8] {
+        if index < self.own_from { self.shared.get(index) } else { self.own.get(index) }
     }
 }
 
-/// Room for one key's name, filled anew for each operation: `bench:0000000042`.
+/// A reusable buffer for key names such as `bench:0000000042`.
 ///
-/// All runs use the same names, so that a second run replaces what the first one left instead of adding to it. Only runs
-/// whose history is recorded, and keys that a run inserts, have names of their own.
+/// All runs use the same names, so that a run overwrites the previous run's data instead of adding
+/// to it. Only inserted keys and runs that record a history use run-specific names.
 #[derive(Clone, Debug)]
 pub struct KeyName(Vec<u8>);
 
-/// What all names begin with.
+/// The prefix of all key names.
 const PREFIX: &str = "bench";
 /// Enough for every `u32`; all names are of equal length.
 const DIGITS: usize = 10;
 
 impl KeyName {
-    /// The name of key 0.
+    /// Creates a buffer for the keys that all runs share.
     pub fn new() -> KeyName {
         KeyName(format!("{PREFIX}:{:0DIGITS$}", 0).into())
     }
 
-    /// The name of key 0 of those that only probes write.
-    pub(crate) fn of_probes() -> KeyName {
+    /// Creates a buffer for the probe keys.
+    pub(crate) fn for_probes() -> KeyName {
         KeyName(format!("{PREFIX}-probe:{:0DIGITS$}", 0).into())
     }
 
-    /// The name of key 0 of those that are looked at after a fault.
-    pub(crate) fn of_heals() -> KeyName {
+    /// Creates a buffer for the keys that measure convergence after a fault.
+    pub(crate) fn for_convergence() -> KeyName {
         KeyName(format!("{PREFIX}-heal:{:0DIGITS$}", 0).into())
     }
 
-    /// The name of key 0 in a run that has a number of its own.
-    pub fn of_run(number: u32) -> KeyName {
+    /// Creates a buffer for the keys specific to one run.
+    pub fn for_run(number: u32) -> KeyName {
         KeyName(format!("{PREFIX}-{number:08x}:{:0DIGITS$}", 0).into())
     }
 
-    /// The name of a key, good until the next one is asked for.
-    pub fn of(&mut self, mut index: u32) -> &[u8] {
+    /// Returns the name of a key, valid until the next call.
+    pub fn get(&mut self, mut index: u32) -> &[u8] {
         for digit in self.0.iter_mut().rev().take(DIGITS) {
             *digit = b'0' + (index % 10) as u8;
             index /= 10;
@@ -194,16 +196,16 @@ mod tests {
         for (index, expected) in
             [(0, "bench:0000000000"), (42, "bench:0000000042"), (u32::MAX, "bench:4294967295")]
         {
-            assert_eq!(name.of(index), expected.as_bytes());
+            assert_eq!(name.get(index), expected.as_bytes());
         }
-        assert_eq!(KeyName::of_run(0x3f9).of(42), b"bench-000003f9:0000000042");
-        let mut names = Names::new(0x3f9, 42);
-        assert_eq!(names.of(41), b"bench:0000000041");
-        assert_eq!(names.of(42), b"bench-000003f9:0000000042");
+        assert_eq!(KeyName::for_run(0x3f9).get(42), b"bench-000003f9:0000000042");
+        let mut names = KeyNames::new(0x3f9, 42);
+        assert_eq!(names.get(41), b"bench:0000000041");
+        assert_eq!(names.get(42), b"bench-000003f9:0000000042");
     }
 
-    /// Every key has exactly one writer, and a writer draws all of its keys and no others; also when they do not divide
-    /// evenly.
+    /// Every key has exactly one writer, and a writer draws all of its keys and no others; also
+    /// when they do not divide evenly.
     #[test]
     fn each_key_has_one_writer() {
         for (count, writers) in [(1, 1), (7, 7), (7, 3), (64, 64), (100, 64), (127, 64)] {
@@ -214,13 +216,13 @@ mod tests {
                 Distribution::Latest,
                 Distribution::Hotspot { ops_percent: 50, keys_percent: 20 },
             ] {
-                let (keys, mut dice) =
-                    (Keys::new(count, writers, distribution), SmallRng::seed_from_u64(1));
+                let (keys, mut rng) =
+                    (KeyChooser::new(count, writers, distribution), SmallRng::seed_from_u64(1));
                 let mut written = BTreeSet::new();
                 for writer in 0..writers {
-                    let own: BTreeSet<u32> = keys.all_of(writer).collect();
+                    let own: BTreeSet<u32> = keys.owned_by(writer).collect();
                     let drawn: BTreeSet<u32> =
-                        (0..1000).map(|_| keys.own(writer, &mut dice)).collect();
+                        (0..1000).map(|_| keys.own(writer, &mut rng)).collect();
                     assert_eq!(drawn, own, "{count} keys, writer {writer} of {writers}");
                     assert!(own.iter().all(|key| key % writers == writer && written.insert(*key)));
                 }
@@ -229,17 +231,18 @@ mod tests {
         }
     }
 
-    /// With all workers writing equally often, groups of neighbours are written as often as they are read.
+    /// If all workers write equally often, each group of adjacent keys is written as often as it is
+    /// read.
     #[test]
-    fn groups_are_written_as_the_law_says() {
+    fn key_groups_are_written_as_often_as_they_are_read() {
         let (count, writers, draws) = (6400, 64, 400_000);
-        let (keys, mut dice) =
-            (Keys::new(count, writers, Distribution::Zipf), SmallRng::seed_from_u64(1));
+        let (keys, mut rng) =
+            (KeyChooser::new(count, writers, Distribution::Zipf), SmallRng::seed_from_u64(1));
         let mut shares = [[0u32; 3]; 2];
         for draw in 0..draws {
-            let both = [keys.any(&mut dice), keys.own(draw % writers, &mut dice)];
-            for (key, seen) in both.into_iter().zip(&mut shares) {
-                seen[usize::from(key >= writers) + usize::from(key >= 10 * writers)] += 1;
+            let both = [keys.any(&mut rng), keys.own(draw % writers, &mut rng)];
+            for (key, observed) in both.into_iter().zip(&mut shares) {
+                observed[usize::from(key >= writers) + usize::from(key >= 10 * writers)] += 1;
             }
         }
         for (read, written) in shares[0].into_iter().zip(shares[1]) {
@@ -248,20 +251,25 @@ mod tests {
         }
     }
 
-    /// How often the first, the last, and the first fifth of 1000 keys are wanted, in percent. YCSB's own constant (26.469, the
-    /// sum of its law over ten billion ranks) gives its most popular key 3.8 %; the exact law over so few keys would give 13 %.
+    /// Checks the percentage of draws for the first, the last and the first fifth of 1000 keys.
+    /// YCSB's normalization constant (26.469, the sum over ten billion ranks) gives the most
+    /// popular key 3.8 %. The exact law over 1000 keys gives 13 %.
     #[test]
-    fn each_distribution_wants_what_it_says() {
+    fn each_distribution_has_the_expected_key_frequencies() {
         let check = |distribution, first: f64, last: f64, fifth: f64| {
-            let (keys, mut dice) = (Keys::new(1000, 1, distribution), SmallRng::seed_from_u64(3));
-            let mut seen = [0; 3];
+            let (keys, mut rng) =
+                (KeyChooser::new(1000, 1, distribution), SmallRng::seed_from_u64(3));
+            let mut observed = [0; 3];
             for _ in 0..200_000 {
-                let key = keys.any(&mut dice);
-                for (seen, is) in seen.iter_mut().zip([key == 0, key == 999, key < 200]) {
-                    *seen += u32::from(is);
+                let key = keys.any(&mut rng);
+                for (observed, is_match) in
+                    observed.iter_mut().zip([key == 0, key == 999, key < 200])
+                {
+                    *observed += u32::from(is_match);
                 }
             }
-            let [is_first, is_last, is_fifth] = seen.map(|seen| f64::from(seen) / 2000.0);
+            let [is_first, is_last, is_fifth] =
+                observed.map(|observed| f64::from(observed) / 2000.0);
             for (share, expected) in [(is_first, first), (is_last, last), (is_fifth, fifth)] {
                 assert!((share - expected).abs() < 0.5, "{distribution:?}: {share} for {expected}");
             }
@@ -279,17 +287,17 @@ mod tests {
         1.0 / f64::from(rank).powf(0.99) / 26.469_028_201_783_02
     }
 
-    /// Three inserts begin and end in another order: a new key can be drawn as soon as no earlier insert is under way.
+    /// Three inserts finish out of order.
     #[test]
-    fn new_keys_are_drawn_when_they_are_there() {
-        let mut keys = Keys::new(10, 4, Distribution::Latest);
+    fn inserted_key_is_selectable_once_all_earlier_inserts_finish() {
+        let mut keys = KeyChooser::new(10, 4, Distribution::Latest);
         assert_eq!([keys.insert(), keys.insert(), keys.insert()], [10, 11, 12]);
         for (ended, count) in [(11, 10), (10, 12), (12, 13)] {
             keys.inserted(ended);
-            let mut dice = SmallRng::seed_from_u64(1);
-            let newest = (0..200).map(|_| keys.any(&mut dice)).max();
+            let mut rng = SmallRng::seed_from_u64(1);
+            let newest = (0..200).map(|_| keys.any(&mut rng)).max();
             assert_eq!(newest, Some(count - 1));
         }
-        assert_eq!((keys.begun(), keys.writer_of(11)), (13, 3));
+        assert_eq!((keys.allocated(), keys.writer_of(11)), (13, 3));
     }
 }

@@ -1,41 +1,41 @@
-//! What is counted while the load runs. All workers share one, in one thread.
+//! The statistics collected during the load. All workers share one instance, on one thread.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use atoll_client::{Effect, GetReply, RequestError};
+use atoll_client::{GetReply, RequestError, WriteEffect};
 use hdrhistogram::Histogram;
 
 use crate::{
-    Conflicts, Verdict,
-    load::time_line::TimeLine,
+    Conflicts, ReadVerdict,
+    load::time_line::TimelineRecorder,
     staleness::{
-        missed::{Miss, Missed},
-        session::{Kept, Violations},
+        missed::{Miss, MissedWrites},
+        session::{SessionCheck, Violations},
         visibility::Visibility,
     },
 };
 
-/// The figures of the operations that began within the measured time.
-pub(crate) struct Measure {
-    pub reads: Timed,
-    pub writes: Timed,
-    /// Read-modify-writes as wholes; their reads and writes are among the others, too.
-    pub rewrites: Timed,
+/// The statistics of the operations that started within the measurement window.
+pub(crate) struct LoadStats {
+    pub reads: OperationStats,
+    pub writes: OperationStats,
+    /// Complete read-modify-writes. Their reads and writes are also counted individually.
+    pub rewrites: OperationStats,
     /// Reads and writes by the second.
-    pub time_line: TimeLine,
+    pub time_line: TimelineRecorder,
     /// Open loop: arrivals within the measured time, sent or not.
     pub arrivals: u64,
-    /// Those of them that were not sent, because too many were outstanding.
+    /// Arrivals that were not sent because too many operations were outstanding.
     pub skipped: u64,
-    /// The most operations that were outstanding when another was sent, that one included.
+    /// The peak number of outstanding operations.
     pub outstanding_max: usize,
-    /// How much later than intended operations were sent, in microseconds.
+    /// The delay between the scheduled and the actual send time, in microseconds.
     pub slip: Histogram<u64>,
-    /// Reads that writers made to learn a context, answered or not. Neither among the reads nor in any latency.
+    /// Reads made to obtain a context, successful or not. They are excluded from `reads`.
     pub context_reads: u64,
-    /// Of strong keys: how often requests were in each other's way.
+    /// Contention on strong keys.
     pub conflicts: Conflicts,
-    /// What failed writes have left behind.
+    /// Failed writes by their effect.
     pub effects: BTreeMap<&'static str, u64>,
     /// Reads without a value.
     pub missing: u64,
@@ -43,56 +43,56 @@ pub(crate) struct Measure {
     pub siblings: BTreeMap<u64, u64>,
     /// Reads of keys on which nothing had been acknowledged.
     pub unwritten: u64,
-    /// Reads whose answer had values but no context to judge them by.
-    pub unjudged: u64,
-    /// Reads that showed everything acknowledged.
+    /// Reads that returned values but no context, and so could not be checked.
+    pub unchecked: u64,
+    /// Reads that covered all acknowledged writes.
     pub fresh: u64,
     /// Stale reads by the number of acknowledged writes they missed.
     pub behind: BTreeMap<u32, u64>,
-    /// Judged reads by the time since the newest acknowledgement.
+    /// Checked reads by the time since the latest acknowledgment.
     pub visibility: Visibility,
-    /// What the sessions met.
+    /// Violations of session guarantees.
     pub read_your_writes: Violations,
     pub monotonic_reads: Violations,
     pub monotonic_writes: Violations,
     pub writes_follow_reads: Violations,
-    /// What stale reads have missed.
-    pub missed: Missed,
+    /// The writes that stale reads missed.
+    pub missed: MissedWrites,
     /// Reads by the node that coordinated them.
     pub coordinators: BTreeMap<u32, u64>,
 }
 
-/// What a read was worth, by the context that came back.
-pub(crate) struct Judged {
+/// The result of checking a read's context.
+pub(crate) struct ReadCheck {
     pub key: u32,
-    /// To everybody.
-    pub verdict: Verdict,
-    /// How old the newest acknowledgement was when the read began; `None` if there was none.
+    /// The result against the writes of all sessions.
+    pub verdict: ReadVerdict,
+    /// The age of the latest acknowledgment when the read started, if there was one.
     pub since_newest_ack: Option<Duration>,
-    /// The acknowledged writes that it does not show.
+    /// The acknowledged writes that the read missed.
     pub missed: Vec<Miss>,
-    /// To its session.
-    pub kept: Kept,
+    /// The result against the session's own history.
+    pub session_check: SessionCheck,
 }
 
-/// Latencies of what succeeded, and the kinds of what did not.
-pub(crate) struct Timed {
-    /// How long its user waited, in microseconds: in an open loop from the intended start.
+/// The latencies of successful operations and the error types of failed ones.
+pub(crate) struct OperationStats {
+    /// The latency in microseconds. In an open loop, it is measured from the scheduled time.
     pub latency: Histogram<u64>,
-    /// How long the request itself took, in microseconds.
+    /// The service time in microseconds, measured from the actual send time.
     pub service: Histogram<u64>,
-    /// Latencies beyond [`LATENCY_MICROS_MAX`], which stand in the histogram as that.
-    pub beyond: u64,
+    /// The number of latencies above [`LATENCY_MICROS_MAX`], which are recorded as that value.
+    pub over_limit: u64,
     pub errors: BTreeMap<&'static str, u64>,
 }
 
-impl Measure {
-    pub fn new() -> Measure {
-        Measure {
-            reads: Timed::new(),
-            writes: Timed::new(),
-            rewrites: Timed::new(),
-            time_line: TimeLine::new(),
+impl LoadStats {
+    pub fn new() -> LoadStats {
+        LoadStats {
+            reads: OperationStats::new(),
+            writes: OperationStats::new(),
+            rewrites: OperationStats::new(),
+            time_line: TimelineRecorder::new(),
             arrivals: 0,
             skipped: 0,
             outstanding_max: 0,
@@ -103,7 +103,7 @@ impl Measure {
             missing: 0,
             siblings: BTreeMap::new(),
             unwritten: 0,
-            unjudged: 0,
+            unchecked: 0,
             fresh: 0,
             behind: BTreeMap::new(),
             visibility: Visibility::new(),
@@ -111,106 +111,111 @@ impl Measure {
             monotonic_reads: Violations::default(),
             monotonic_writes: Violations::default(),
             writes_follow_reads: Violations::default(),
-            missed: Missed::new(),
+            missed: MissedWrites::new(),
             coordinators: BTreeMap::new(),
         }
     }
 
-    /// Open loop: an operation has arrived while so many were outstanding, and is sent or skipped.
-    pub fn arrived(&mut self, outstanding: usize, sent: bool) {
+    /// Records an open-loop arrival that found `outstanding` operations in flight.
+    pub fn record_arrival(&mut self, outstanding: usize, sent: bool) {
         self.arrivals += 1;
         self.skipped += u64::from(!sent);
         self.outstanding_max = self.outstanding_max.max(outstanding + usize::from(sent));
     }
 
-    /// Open loop: an operation was sent so much later than intended.
-    pub fn sent(&mut self, slip: Duration) {
+    /// Records how late an open-loop operation was sent.
+    pub fn record_slip(&mut self, slip: Duration) {
         record(&mut self.slip, slip);
     }
 
-    /// What a read has brought; `judged` is `None` if it had values but no context to judge them by.
-    pub fn read(&mut self, reply: &GetReply, judged: Option<Judged>) {
+    /// Records a successful read. `check` is `None` if it returned values but no context.
+    pub fn record_read(&mut self, reply: &GetReply, check: Option<ReadCheck>) {
         *self.coordinators.entry(reply.receipt.coordinator).or_default() += 1;
-        self.conflicts.read(&reply.receipt);
+        self.conflicts.record_read(&reply.receipt);
         match reply.values.len() as u64 {
             0 => self.missing += 1,
             values => *self.siblings.entry(values).or_default() += 1,
         }
-        match judged {
-            None => self.unjudged += 1,
-            Some(judged) => self.judge(judged),
+        match check {
+            None => self.unchecked += 1,
+            Some(check) => self.record_check(check),
         }
     }
 
-    fn judge(&mut self, judged: Judged) {
-        match judged.verdict {
-            Verdict::Unwritten => self.unwritten += 1,
-            Verdict::Fresh => self.fresh += 1,
-            Verdict::Stale(behind) => *self.behind.entry(behind).or_default() += 1,
+    fn record_check(&mut self, check: ReadCheck) {
+        match check.verdict {
+            ReadVerdict::Unwritten => self.unwritten += 1,
+            ReadVerdict::Fresh => self.fresh += 1,
+            ReadVerdict::Stale(behind) => *self.behind.entry(behind).or_default() += 1,
         }
-        if let Some(age) = judged.since_newest_ack {
-            self.visibility.add(age, judged.verdict == Verdict::Fresh);
+        if let Some(age) = check.since_newest_ack {
+            self.visibility.add(age, check.verdict == ReadVerdict::Fresh);
         }
-        self.read_your_writes.add(judged.kept.own_write);
-        self.monotonic_reads.add(judged.kept.shown_before);
-        self.missed.add(judged.key, judged.missed);
+        self.read_your_writes.add(check.session_check.own_write);
+        self.monotonic_reads.add(check.session_check.earlier_reads);
+        self.missed.add(check.key, check.missed);
     }
 
-    /// A write failed, and this is what it has left behind.
-    pub fn write_failed(&mut self, error: &RequestError, effect: &Effect) {
+    /// Records a failed write and its effect.
+    pub fn write_failed(&mut self, error: &RequestError, effect: &WriteEffect) {
         self.writes.failed(error);
         let effect = match effect {
-            Effect::NotApplied => "not applied",
-            Effect::Applied(_) => "applied on some",
-            Effect::Unknown => "unknown",
+            WriteEffect::NotApplied => "not applied",
+            WriteEffect::Applied(_) => "applied on some",
+            WriteEffect::Unknown => "unknown",
         };
         *self.effects.entry(effect).or_default() += 1;
     }
 
-    /// Stale reads.
+    /// Returns the number of stale reads.
     pub fn stale(&self) -> u64 {
         self.behind.values().sum()
     }
 
-    /// Reads that could have been stale and could be judged.
-    pub fn judged(&self) -> u64 {
+    /// Returns the number of reads that were checked for staleness.
+    pub fn checked(&self) -> u64 {
         self.fresh + self.stale()
     }
 }
 
-impl Timed {
-    fn new() -> Timed {
-        Timed { latency: micros(), service: micros(), beyond: 0, errors: BTreeMap::new() }
+impl OperationStats {
+    fn new() -> OperationStats {
+        OperationStats {
+            latency: micros(),
+            service: micros(),
+            over_limit: 0,
+            errors: BTreeMap::new(),
+        }
     }
 
-    /// An operation was answered.
+    /// Records a successful operation.
     pub fn succeeded(&mut self, latency: Duration, service: Duration) {
         record(&mut self.latency, latency);
         record(&mut self.service, service);
-        self.beyond += u64::from(latency > Duration::from_micros(LATENCY_MICROS_MAX));
+        self.over_limit += u64::from(latency > Duration::from_micros(LATENCY_MICROS_MAX));
     }
 
-    /// An operation failed.
+    /// Records a failed operation.
     pub fn failed(&mut self, error: &RequestError) {
-        *self.errors.entry(error.word()).or_default() += 1;
+        *self.errors.entry(error.label()).or_default() += 1;
     }
 
-    /// Operations that failed.
+    /// Returns the number of failed operations.
     pub fn failures(&self) -> u64 {
         self.errors.values().sum()
     }
 }
 
-/// Room for durations in microseconds.
+/// Creates a histogram for durations in microseconds.
 pub fn micros() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, 3).expect("constant bounds")
 }
 
-/// Puts a duration in.
+/// Records a duration, capped at the histogram's maximum.
 pub fn record(histogram: &mut Histogram<u64>, duration: Duration) {
     histogram.saturating_record(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
 }
 
-/// Above the longest timeout of a request and the client's patience beyond it. Only a load generator that is minutes late
-/// can measure more.
+/// The highest recordable latency. It exceeds the longest request timeout plus the client's grace
+/// period, so only a load generator that is minutes behind schedule can exceed it.
 pub(crate) const LATENCY_MICROS_MAX: u64 = 120_000_000;

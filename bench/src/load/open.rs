@@ -1,11 +1,12 @@
-//! The open loop: operations are sent when the plan says so, whatever has become of the earlier ones.
+//! The open loop: sends operations on schedule, regardless of earlier responses.
 //!
-//! Users do not wait for each other. If the cluster stalls for a second, a thousand of them may have to wait, and a load
-//! that itself waits for answers sends only a few and forgets the rest ("coordinated omission"). Here every arrival is
-//! sent at its moment, and its latency counts from that moment, also if we ourselves were late.
+//! Real users do not wait for each other. If the cluster stalls for a second, a thousand requests
+//! may be delayed, but a load generator that waits for responses sends only a few and omits the
+//! rest (coordinated omission). Here every arrival is sent at its scheduled time, and latency is
+//! measured from that time even if the generator was late.
 //!
-//! What is outstanding has a bound, because each operation holds memory. An arrival beyond it is not sent, now or later:
-//! it is counted as skipped.
+//! The number of outstanding operations is limited, because each one uses memory. An arrival beyond
+//! the limit is never sent and is counted as skipped.
 
 use std::{cell::RefCell, io, rc::Rc};
 
@@ -19,59 +20,70 @@ use crate::{
     OpenLoop,
     load::{
         alarm::Alarm,
-        arrivals::Plan,
-        operation::SeededRng,
-        shared::Load,
-        window::{Due, Window},
-        worker::Worker,
+        arrivals::ArrivalSchedule,
+        operation::OperationGenerator,
+        shared::LoadState,
+        window::{MeasurementWindow, ScheduledStart},
+        worker::LoadWorker,
     },
 };
 
-/// An open loop that is ready to begin.
-pub(crate) struct Open {
-    load: Rc<Load>,
+/// An open loop that is ready to start.
+pub(crate) struct OpenLoopRunner {
+    load: Rc<LoadState>,
     settings: OpenLoop,
     alarm: Alarm,
-    plan: Plan,
-    /// By session; arrivals are dealt to them in turn.
-    chances: Vec<SeededRng>,
+    plan: ArrivalSchedule,
+    /// One generator per session. Arrivals are assigned round-robin.
+    session_rngs: Vec<OperationGenerator>,
 }
 
-impl Open {
+impl OpenLoopRunner {
+    /// Creates an open loop.
+    ///
     /// # Errors
-    /// The system has no thread left to keep the time.
+    /// Fails if the timer thread cannot be started.
     pub fn new(
-        load: &Rc<Load>,
+        load: &Rc<LoadState>,
         settings: OpenLoop,
-        chances: Vec<SeededRng>,
-        dice: &mut SmallRng,
-    ) -> io::Result<Open> {
-        let plan = Plan::new(settings.rate, settings.arrivals, SmallRng::from_rng(dice));
-        Ok(Open { load: load.clone(), settings, alarm: Alarm::start()?, plan, chances })
+        session_rngs: Vec<OperationGenerator>,
+        rng: &mut SmallRng,
+    ) -> io::Result<OpenLoopRunner> {
+        let plan = ArrivalSchedule::new(settings.rate, settings.arrivals, SmallRng::from_rng(rng));
+        Ok(OpenLoopRunner {
+            load: load.clone(),
+            settings,
+            alarm: Alarm::start()?,
+            plan,
+            session_rngs,
+        })
     }
 
-    /// Sends what arrives from `zero` on until the window closes, and waits for what is outstanding then.
-    pub async fn run(self, zero: Instant, window: Rc<Window>) {
-        let Open { load, settings, alarm, plan, mut chances } = self;
-        let idle = Rc::<RefCell<Vec<Worker>>>::default();
-        let mut sessions = (0..chances.len()).cycle();
+    /// Sends the arrivals from `start` until the window closes, then waits for outstanding
+    /// operations.
+    pub async fn run(self, start: Instant, window: Rc<MeasurementWindow>) {
+        let OpenLoopRunner { load, settings, alarm, plan, mut session_rngs } = self;
+        let idle = Rc::<RefCell<Vec<LoadWorker>>>::default();
+        let mut sessions = (0..session_rngs.len()).cycle();
         let open = window.clone();
-        let arrivals = plan.map(|after| zero + after).take_while(|at| *at < open.end.get());
+        let arrivals = plan.map(|after| start + after).take_while(|at| *at < open.end.get());
         let arrive = |intended: Instant, outstanding: usize| {
             let session = sessions.next().expect("there are sessions");
-            let operation = chances[session].draw(&load); // also if skipped: what follows stays as the seed says
-            let counts = window.counts(intended);
+            // also when skipped, to stay deterministic
+            let operation = session_rngs[session].draw(&load);
+            let measured_at = window.admit(intended);
             let sent = outstanding < settings.outstanding_max as usize;
-            if let Some(at) = counts {
+            if let Some(at) = measured_at {
                 let mut measure = load.measure.borrow_mut();
-                measure.arrived(outstanding, sent);
+                measure.record_arrival(outstanding, sent);
                 measure.time_line.at(at).skipped += u64::from(!sent);
             }
             let (load, idle) = (load.clone(), idle.clone());
             sent.then_some(async move {
                 let free = idle.borrow_mut().pop();
-                let mut worker = free.unwrap_or_else(|| Worker::new(load));
-                let _ = worker.perform(operation, Due::At(intended), counts).await; // it is measured
+                let mut worker = free.unwrap_or_else(|| LoadWorker::new(load));
+                // errors are already recorded
+                let _ = worker.perform(operation, ScheduledStart::At(intended), measured_at).await;
                 idle.borrow_mut().push(worker);
             })
         };
@@ -79,11 +91,11 @@ impl Open {
     }
 }
 
-/// Lets each arrival happen at its moment, and returns when all that was sent has ended.
+/// Starts each arrival at its scheduled time, and returns when all operations have finished.
 ///
-/// `arrive` is told the moment that was intended and how many are outstanding, and says what is to be done; `None`
-/// skips the arrival. If we are late, all that is due happens at once. Dropped, it drops what is outstanding. Needs a
-/// `LocalSet` around it.
+/// `arrive` receives the scheduled time and the number of outstanding operations, and returns the
+/// operation, or `None` to skip it. Overdue arrivals are started immediately. Dropping the future
+/// cancels the outstanding operations. Must run in a `LocalSet`.
 async fn send_on_time<Sending: Future<Output = ()> + 'static>(
     arrivals: impl Iterator<Item = Instant>,
     mut wait_until: impl AsyncFnMut(Instant),
@@ -110,7 +122,8 @@ async fn send_on_time<Sending: Future<Output = ()> + 'static>(
     outstanding.join_all().await;
 }
 
-/// Arrivals that are let in one behind the other before those in flight get a turn: we share their thread.
+/// The maximum number of consecutive arrivals before yielding to the operations in flight on this
+/// thread.
 const BURST_MAX: u32 = 64;
 
 #[cfg(test)]
@@ -123,50 +136,51 @@ mod tests {
     };
 
     use super::*;
-    use crate::{Arrivals, load::measure::Measure};
+    use crate::{Arrivals, load::measure::LoadStats};
 
-    /// What stalls from the first to the second second.
+    /// The component that stalls from 1 s to 2 s.
     #[derive(Clone, Copy, PartialEq)]
     enum Stalled {
         Nothing,
-        /// The cluster: it takes requests and does not answer.
+        /// The cluster accepts requests but does not respond.
         Cluster,
-        /// The thread in which both live: nothing is sent and nothing answered.
+        /// The thread stalls, so nothing is sent or received.
         Sender,
     }
 
-    /// 1000 arrivals per second for three seconds of virtual time, each answered 2 ms after it was sent.
-    fn run(stalled: Stalled, outstanding_max: usize) -> Measure {
-        let measure = Rc::new(RefCell::new(Measure::new()));
-        let story = async {
-            let zero = Instant::now();
-            let at = |ms| zero + Duration::from_millis(ms);
-            let plan = Plan::new(1000, Arrivals::Uniform, SmallRng::seed_from_u64(1));
-            let arrivals = plan.map(|after| zero + after).take_while(|moment| *moment < at(3000));
-            let (end_of_stall, begun) = (at(2000), Rc::new(Cell::new(false)));
+    /// 1000 arrivals per second for three seconds of virtual time, each answered 2 ms after it was
+    /// sent.
+    fn run(stalled: Stalled, outstanding_max: usize) -> LoadStats {
+        let measure = Rc::new(RefCell::new(LoadStats::new()));
+        let scenario = async {
+            let start = Instant::now();
+            let at = |ms| start + Duration::from_millis(ms);
+            let plan = ArrivalSchedule::new(1000, Arrivals::Uniform, SmallRng::seed_from_u64(1));
+            let arrivals = plan.map(|after| start + after).take_while(|moment| *moment < at(3000));
+            let (end_of_stall, has_stalled) = (at(2000), Rc::new(Cell::new(false)));
             let arrive = |intended: Instant, outstanding: usize| {
                 let sent = outstanding < outstanding_max;
-                measure.borrow_mut().arrived(outstanding, sent);
-                let (measure, begun) = (measure.clone(), begun.clone());
+                measure.borrow_mut().record_arrival(outstanding, sent);
+                let (measure, has_stalled) = (measure.clone(), has_stalled.clone());
                 let during = (at(1000)..end_of_stall).contains(&intended);
                 sent.then_some(async move {
-                    let began = Instant::now();
-                    measure.borrow_mut().sent(began - intended);
+                    let started_at = Instant::now();
+                    measure.borrow_mut().record_slip(started_at - intended);
                     match stalled {
                         Stalled::Cluster if during => sleep_until(end_of_stall).await,
-                        Stalled::Sender if during && !begun.replace(true) => {
-                            advance(Duration::from_secs(1)).await; // the thread comes back a second later
+                        Stalled::Sender if during && !has_stalled.replace(true) => {
+                            advance(Duration::from_secs(1)).await; // simulates a blocked thread
                         }
                         Stalled::Nothing | Stalled::Cluster | Stalled::Sender => {}
                     }
                     sleep(Duration::from_millis(2)).await;
-                    measure.borrow_mut().reads.succeeded(intended.elapsed(), began.elapsed());
+                    measure.borrow_mut().reads.succeeded(intended.elapsed(), started_at.elapsed());
                 })
             };
             LocalSet::new().run_until(send_on_time(arrivals, sleep_until, arrive)).await;
         };
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        runtime.enable_time().start_paused(true).build().unwrap().block_on(story);
+        runtime.enable_time().start_paused(true).build().unwrap().block_on(scenario);
         Rc::into_inner(measure).expect("all have ended").into_inner()
     }
 
@@ -174,12 +188,13 @@ mod tests {
         histogram.len() - histogram.count_between(0, ms * 1000)
     }
 
-    /// The cluster stalls for a second. A thousand arrive meanwhile, and about half of them wait for more than half a
-    /// second. All were sent on time, so the service time says the same. (A closed loop of 64 would have 64 slow ones.)
+    /// A thousand requests arrive during a one-second stall, and about half of them wait for more
+    /// than 500 ms. All were sent on time, so the service time matches the latency. (A closed loop
+    /// of 64 would record only 64 slow operations.)
     #[test]
-    fn a_stall_of_the_cluster_is_felt_by_all_who_arrive() {
-        let calm = run(Stalled::Nothing, 10_000);
-        assert_eq!((calm.reads.latency.len(), above(&calm.reads.latency, 10)), (3000, 0));
+    fn cluster_stall_delays_every_arrival_during_it() {
+        let baseline = run(Stalled::Nothing, 10_000);
+        assert_eq!((baseline.reads.latency.len(), above(&baseline.reads.latency, 10)), (3000, 0));
         let stalled = run(Stalled::Cluster, 10_000);
         assert_eq!(stalled.reads.latency.len(), 3000);
         for waited in [&stalled.reads.latency, &stalled.reads.service] {
@@ -188,11 +203,11 @@ mod tests {
         assert_eq!(above(&stalled.slip, 1), 0);
     }
 
-    /// The thread stalls in which sender and stand-in live. What arrived meanwhile is sent late and answered at once:
-    /// the service time knows of the few that were in flight, the latency from the intended start of a thousand. And the slip
-    /// says whose fault it was.
+    /// Arrivals during a stall of the generator's thread are sent late and answered immediately.
+    /// The service time shows only the few that were in flight, while the latency shows all of
+    /// them. The slip attributes the delay to the generator.
     #[test]
-    fn latency_counts_from_the_intended_start() {
+    fn latency_is_measured_from_the_scheduled_time() {
         let stalled = run(Stalled::Sender, 10_000);
         assert_eq!(stalled.reads.latency.len(), 3000);
         let slow = above(&stalled.reads.latency, 500);
@@ -203,9 +218,8 @@ mod tests {
         assert!((495..=505).contains(&late), "{late}");
     }
 
-    /// At the bound arrivals are skipped and counted, those that were sent are measured, and afterwards all goes on.
     #[test]
-    fn beyond_the_bound_arrivals_are_skipped_and_counted() {
+    fn arrivals_beyond_the_outstanding_limit_are_skipped_and_counted() {
         let bounded = run(Stalled::Cluster, 100);
         assert_eq!((bounded.arrivals, bounded.outstanding_max), (3000, 100));
         assert!((895..=905).contains(&bounded.skipped), "{}", bounded.skipped);

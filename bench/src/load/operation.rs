@@ -1,101 +1,105 @@
-//! What is to be done next: drawn from a session's own chance, so that the seed decides it and not the answers. Only which keys
-//! there are depends on them, if some are inserted.
+//! Generates operations. Each session has its own random number generator, so the sequence depends
+//! on the seed and not on responses. The exception is the set of existing keys, if the workload has
+//! inserts.
 
 use atoll_client::NodeId;
 use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
 use crate::{
-    KEYS_MAX, Requests, Through,
-    load::{shared::Load, typed::Request},
+    KEYS_MAX, ReadCoordinator, Requests,
+    load::{shared::LoadState, typed::WorkloadRequest},
 };
 
-/// A session's dice.
-pub(crate) struct SeededRng {
+/// The operation generator of one session.
+pub(crate) struct OperationGenerator {
     pub session: u32,
-    dice: SmallRng,
+    rng: SmallRng,
 }
 
-/// An operation that is drawn and not yet done.
-pub(crate) struct Operation {
-    /// Whose turn it was.
+/// A generated operation that has not been performed yet.
+pub(crate) struct LoadOperation {
+    /// The session that generated it.
     pub session: u32,
-    pub deed: Deed,
+    pub action: LoadAction,
 }
 
-/// What is done, to which key, with which value, and through which node; `None`: through an owner.
-pub(crate) enum Deed {
+/// The action of an operation, with its key, value and coordinator (`None` for any owner).
+pub(crate) enum LoadAction {
     Read(u32, Option<NodeId>),
-    /// A write of a key that is there.
+    /// A write of an existing key.
     Update(u32, Bytes),
-    /// A write of a new key. Which one is decided when it begins, because an operation that is drawn may be skipped.
+    /// A write of a new key. The key is allocated when the write starts, because the operation may
+    /// be skipped.
     Insert(Bytes),
     /// A read, and then a write that replaces what was found.
     ReadModifyWrite(u32, Option<NodeId>, Bytes),
     /// A request of the counter, set, mget or transfers workload.
-    Typed(Request),
+    Typed(WorkloadRequest),
 }
 
-impl SeededRng {
-    /// The session with this number, from 0. Its chance branches off from `dice`.
-    pub fn new(session: u32, dice: &mut SmallRng) -> SeededRng {
-        SeededRng { session, dice: SmallRng::from_rng(dice) }
+impl OperationGenerator {
+    /// Creates the generator of a session (numbered from 0), seeded from `rng`.
+    pub fn new(session: u32, rng: &mut SmallRng) -> OperationGenerator {
+        OperationGenerator { session, rng: SmallRng::from_rng(rng) }
     }
 
-    /// The session's next operation.
-    pub fn draw(&mut self, load: &Load) -> Operation {
-        if let Some(request) = Request::draw(load, self.session, &mut self.dice) {
-            return Operation { session: self.session, deed: Deed::Typed(request) };
+    /// Generates the session's next operation.
+    pub fn draw(&mut self, load: &LoadState) -> LoadOperation {
+        if let Some(request) = WorkloadRequest::draw(load, self.session, &mut self.rng) {
+            return LoadOperation { session: self.session, action: LoadAction::Typed(request) };
         }
         let (run, keys) = (&load.run, load.keys.borrow());
-        let lot: f64 = self.dice.random(); // 0 to below 1
+        let roll: f64 = self.rng.random(); // 0 to below 1
         let (reads, inserts) = (run.read_ratio, run.read_ratio + run.insert_ratio);
-        let deed = if lot < reads {
-            Deed::Read(keys.any(&mut self.dice), self.coordinator(load))
-        } else if lot < inserts && keys.begun() < KEYS_MAX {
-            Deed::Insert(self.value(load))
+        let action = if roll < reads {
+            LoadAction::Read(keys.any(&mut self.rng), self.coordinator(load))
+        } else if roll < inserts && keys.allocated() < KEYS_MAX {
+            LoadAction::Insert(self.value(load))
         } else {
             let key = match run.shared_keys {
-                true => keys.any(&mut self.dice),
-                false => keys.own(self.session, &mut self.dice),
+                true => keys.any(&mut self.rng),
+                false => keys.own(self.session, &mut self.rng),
             };
-            if inserts <= lot && lot < inserts + run.rmw_ratio {
-                Deed::ReadModifyWrite(key, self.coordinator(load), self.value(load))
+            if inserts <= roll && roll < inserts + run.rmw_ratio {
+                LoadAction::ReadModifyWrite(key, self.coordinator(load), self.value(load))
             } else {
-                Deed::Update(key, self.value(load))
+                LoadAction::Update(key, self.value(load))
             }
         };
-        Operation { session: self.session, deed }
+        LoadOperation { session: self.session, action }
     }
 
-    /// A write of this key.
-    pub fn write(&mut self, key: u32, load: &Load) -> Operation {
-        let deed = match Request::preload(load.run.requests, key) {
-            Some(request) => Deed::Typed(request),
-            None => Deed::Update(key, self.value(load)),
+    /// Returns the operation that preloads a key.
+    pub fn write(&mut self, key: u32, load: &LoadState) -> LoadOperation {
+        let action = match WorkloadRequest::preload(load.run.requests, key) {
+            Some(request) => LoadAction::Typed(request),
+            None => LoadAction::Update(key, self.value(load)),
         };
-        Operation { session: self.session, deed }
+        LoadOperation { session: self.session, action }
     }
 
-    /// All keys that this session writes.
-    pub fn own_keys(&self, load: &Load) -> impl Iterator<Item = u32> + use<> {
+    /// Returns all keys that this session writes.
+    pub fn own_keys(&self, load: &LoadState) -> impl Iterator<Item = u32> + use<> {
         let has_counter = matches!(load.run.requests, Requests::Transfers { .. });
         let counter = has_counter.then_some(load.run.keys + self.session);
-        counter.into_iter().chain(load.keys.borrow().all_of(self.session))
+        counter.into_iter().chain(load.keys.borrow().owned_by(self.session))
     }
 
-    fn coordinator(&mut self, load: &Load) -> Option<NodeId> {
+    fn coordinator(&mut self, load: &LoadState) -> Option<NodeId> {
         match load.run.through {
-            Through::Owners => None,
-            Through::Any => Some(load.members[self.dice.random_range(0..load.members.len())]),
+            ReadCoordinator::Owners => None,
+            ReadCoordinator::Any => {
+                Some(load.members[self.rng.random_range(0..load.members.len())])
+            }
         }
     }
 
-    fn value(&mut self, load: &Load) -> Bytes {
+    fn value(&mut self, load: &LoadState) -> Bytes {
         let bytes = match load.run.value_bytes_max {
             None => load.run.value_bytes,
-            Some(max) => self.dice.random_range(load.run.value_bytes..=max),
+            Some(max) => self.rng.random_range(load.run.value_bytes..=max),
         };
-        load.noise.value(bytes, &mut self.dice)
+        load.value_pool.value(bytes, &mut self.rng)
     }
 }

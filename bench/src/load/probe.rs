@@ -1,20 +1,22 @@
-//! Probes: one write, and one read at a chosen time after its acknowledgement.
+//! Freshness probes: a write, followed by a read at a fixed delay after its acknowledgment.
 //!
-//! What the load's own reads say of P(fresh | t) depends on when they happen to come. A probe chooses t, and this is the
-//! experiment of Bailis et al. (Probabilistically Bounded Staleness, VLDB 2012, section 5.2):
+//! The load's own reads sample P(fresh | t) only at whatever delays happen to occur. A probe
+//! chooses t, as in the experiment by Bailis et al. (Probabilistically Bounded Staleness, VLDB
+//! 2012, section 5.2):
 //!
 //! ```text
 //!   put ──► acknowledged ── t ──► get          fresh, if the context that comes back covers the put's dot
 //!           through one coordinator  through another, drawn at random: it may be the same
 //! ```
 //!
-//! The keys are the probes' own (`bench-probe:0000000042`), and each has one probe at a time; so nothing else is on its way to the
-//! owners, and the answer is about this write. Both moments are ours, by one monotonic clock. The acknowledgement has
-//! travelled to us and the read will travel back, so an owner has had a little longer than t: a round trip more.
+//! Probes use dedicated keys (`bench-probe:0000000042`) with one probe at a time, so no other write
+//! affects the result. Both times are taken from the client's monotonic clock. The acknowledgment
+//! and the read each cross the network, so an owner has one round trip more than t to receive the
+//! write.
 //!
-//! **Cost.** Beside a load there is one probe for every [`OPERATIONS_PER_PROBE`] operations, whatever the machine can do, so
-//! that they cost less than two in a hundred of them. They are in no other figure of the report, but the nodes' own counters
-//! include them.
+//! **Cost.** With a load, there is one probe per [`OPERATIONS_PER_PROBE`] operations regardless of
+//! throughput, which keeps the overhead below 2 %. Probes are excluded from all other statistics
+//! except the nodes' own counters.
 
 use std::{cell::RefCell, collections::VecDeque, io, rc::Rc, time::Duration};
 
@@ -25,26 +27,28 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
-    KeyName, Probe, Probed, Probes, Through,
+    KeyName, ProbeDelayStats, ProbeSample, Probes, ReadCoordinator,
     load::{
         alarm::Alarm,
-        contexts::known_to,
+        contexts::reply_context,
         measure::{micros, record},
-        shared::Load,
+        shared::LoadState,
         stall_detector::Outcomes,
-        window::Window,
+        window::MeasurementWindow,
     },
 };
 
-/// Reads at chosen times after writes.
+/// The settings for probes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probing {
-    /// From the acknowledgement to the read, in turn; at most [`PROBE_AFTER_MAX`]. By default twelve times from 0 to 200 ms.
+    /// The delays from acknowledgment to read, used in rotation, each at most [`PROBE_AFTER_MAX`].
+    /// The default is twelve delays from 0 to 200 ms.
     pub after: Vec<Duration>,
-    /// Probes per second, 1 to [`PROBE_RATE_MAX`]. `None`: one for every [`OPERATIONS_PER_PROBE`] operations of the load;
-    /// without a load, [`PROBE_RATE_ALONE`]. More give narrower intervals, and disturb what they measure.
+    /// Probes per second, 1 to [`PROBE_RATE_MAX`]. `None` means one per [`OPERATIONS_PER_PROBE`]
+    /// operations, or [`PROBE_RATE_ALONE`] without a load. A higher rate narrows the confidence
+    /// intervals but perturbs the measurement.
     pub rate: Option<u32>,
-    /// Whether there is no load but the probes.
+    /// True to send only probes, without other load.
     pub alone: bool,
 }
 
@@ -58,73 +62,75 @@ impl Default for Probing {
 /// The longest time from an acknowledgement to its read.
 pub const PROBE_AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// Most probes per second.
+/// The maximum number of probes per second.
 pub const PROBE_RATE_MAX: u32 = 100_000;
 
-/// Probes per second if there is no load and nobody says more: little enough that they do not meet.
+/// The default probes per second without a load, low enough that probes do not interfere.
 pub const PROBE_RATE_ALONE: u32 = 200;
 
-/// Operations of the load for which there is one probe, if nobody says otherwise. A probe is a write and a read.
+/// The default number of load operations per probe. A probe is one write and one read.
 pub const OPERATIONS_PER_PROBE: u32 = 750;
 
-/// Sends the probes of a run, and counts what they find.
+/// Sends the probes of a run and collects their results.
 pub(crate) struct Prober {
-    load: Rc<Load>,
+    load: Rc<LoadState>,
     settings: Probing,
     alarm: Alarm,
-    dice: RefCell<SmallRng>,
-    /// Nobody probes these now. The one that has rested longest comes next.
-    idle: RefCell<VecDeque<Key>>,
-    found: RefCell<Found>,
+    rng: RefCell<SmallRng>,
+    /// The keys not in use, least recently used first.
+    idle: RefCell<VecDeque<FreshnessProbeKey>>,
+    tally: RefCell<ProbeTally>,
 }
 
 /// A key that only probes write.
-struct Key {
+struct FreshnessProbeKey {
     number: u32,
-    /// What the last write's answer stands for; `None` if nobody knows what is there.
-    seen: Option<ContextToken>,
+    /// The context of the last write, or `None` if it is unknown.
+    context: Option<ContextToken>,
 }
 
-struct Found {
-    /// By the index of the planned time.
-    after: Vec<Counts>,
-    log: Vec<Probe>,
+struct ProbeTally {
+    /// The counts for each configured delay.
+    after: Vec<DelayCounts>,
+    log: Vec<ProbeSample>,
     failed: u64,
     skipped: u64,
-    /// Keys there are, idle or not.
+    /// The number of keys allocated, idle or not.
     keys: u32,
 }
 
-struct Counts {
+struct DelayCounts {
     reads: u64,
     fresh: u64,
-    /// From the acknowledgement to the read as it came out, in microseconds.
+    /// The actual delays from acknowledgment to read, in microseconds.
     sent: Histogram<u64>,
 }
 
-/// What became of a probe.
-enum Outcome {
-    /// The read was answered, and showed the write or not.
-    Read(Probe),
-    /// One of the two has failed, or cannot be judged.
+/// The outcome of a probe.
+enum ProbeOutcome {
+    /// The read succeeded, whether fresh or stale.
+    Read(ProbeSample),
+    /// The write or the read failed, or the read could not be checked.
     Failed,
     /// The run ended before the read was due.
     CutOff,
 }
 
 impl Prober {
+    /// Creates a prober.
+    ///
     /// # Errors
-    /// The system has no thread left to keep the time.
-    pub fn new(load: &Rc<Load>, settings: &Probing, dice: &mut SmallRng) -> io::Result<Prober> {
-        let nothing = || Counts { reads: 0, fresh: 0, sent: micros() };
-        let after = settings.after.iter().map(|_| nothing()).collect();
+    /// Fails if the timer thread cannot be started.
+    pub fn new(load: &Rc<LoadState>, settings: &Probing, rng: &mut SmallRng) -> io::Result<Prober> {
+        let empty = || DelayCounts { reads: 0, fresh: 0, sent: micros() };
+        let after = settings.after.iter().map(|_| empty()).collect();
         Ok(Prober {
             load: load.clone(),
             settings: settings.clone(),
             alarm: Alarm::start()?,
-            dice: RefCell::new(SmallRng::from_rng(dice)),
-            idle: RefCell::new((0..KEYS_MIN).map(Key::new).collect()),
-            found: RefCell::new(Found {
+            rng: RefCell::new(SmallRng::from_rng(rng)),
+            idle: RefCell::new((0..KEYS_MIN).map(FreshnessProbeKey::new).collect()),
+            tally: RefCell::new(ProbeTally {
                 after,
                 log: Vec::new(),
                 failed: 0,
@@ -134,56 +140,61 @@ impl Prober {
         })
     }
 
-    /// Probes as long as the window is open. A probe whose read would come too late is not begun, for it would meet a
-    /// cluster without load.
-    pub async fn run(self: Rc<Self>, window: Rc<Window>) {
-        let mut under_way = JoinSet::new();
-        let mut turns = (0..self.settings.after.len()).cycle();
+    /// Sends probes while the window is open. A probe whose read would fall after the window is not
+    /// started, because it would measure an idle cluster.
+    pub async fn run(self: Rc<Self>, window: Rc<MeasurementWindow>) {
+        let mut in_flight = JoinSet::new();
+        let mut delay_indexes = (0..self.settings.after.len()).cycle();
         let mut next = window.begin;
         loop {
             self.alarm.until(next).await;
-            while let Some(ended) = under_way.try_join_next() {
+            while let Some(ended) = in_flight.try_join_next() {
                 ended.expect("probes do not panic");
             }
             let now = Instant::now();
             let in_time = |index: &usize| now + self.settings.after[*index] < window.end.get();
-            let all = turns.by_ref().take(self.settings.after.len());
+            let all = delay_indexes.by_ref().take(self.settings.after.len());
             let Some(index) = { all }.find(in_time) else { break };
             next += self.gap(now - window.begin);
             match self.idle_key() {
                 Some(key) => {
-                    under_way.spawn_local(self.clone().probe(key, index, window.clone()));
+                    in_flight.spawn_local(self.clone().probe(key, index, window.clone()));
                 }
-                None => self.found.borrow_mut().skipped += 1,
+                None => self.tally.borrow_mut().skipped += 1,
             }
         }
-        under_way.join_all().await;
+        in_flight.join_all().await;
     }
 
-    /// What was found. Nothing is left of it here.
-    pub fn found(&self) -> Probes {
-        let found = self.found.borrow();
-        let probed = |(after, counts): (&Duration, &Counts)| {
+    /// Returns the results so far.
+    pub fn results(&self) -> Probes {
+        let tally = self.tally.borrow();
+        let probed = |(after, counts): (&Duration, &DelayCounts)| {
             let t_us = u64::try_from(after.as_micros()).expect("a minute at most");
-            Probed::new(t_us, counts.sent.value_at_quantile(0.5), counts.reads, counts.fresh)
+            ProbeDelayStats::new(
+                t_us,
+                counts.sent.value_at_quantile(0.5),
+                counts.reads,
+                counts.fresh,
+            )
         };
         Probes {
-            writes: found.after.iter().map(|counts| counts.reads).sum(),
-            after: self.settings.after.iter().zip(&found.after).map(probed).collect(),
-            failed: found.failed,
-            skipped: found.skipped,
-            log: found.log.clone(),
+            writes: tally.after.iter().map(|counts| counts.reads).sum(),
+            after: self.settings.after.iter().zip(&tally.after).map(probed).collect(),
+            failed: tally.failed,
+            skipped: tally.skipped,
+            log: tally.log.clone(),
         }
     }
 
-    /// How many came back and how many did not.
+    /// Returns the number of successful and failed probes.
     pub fn outcomes(&self) -> Outcomes {
-        let found = self.found.borrow();
-        let successes = found.after.iter().map(|counts| counts.reads).sum();
-        Outcomes { successes, failures: found.failed }
+        let tally = self.tally.borrow();
+        let successes = tally.after.iter().map(|counts| counts.reads).sum();
+        Outcomes { successes, failures: tally.failed }
     }
 
-    /// From one probe to the next, after the load has been measured for so long.
+    /// Returns the interval until the next probe, `elapsed` into the measurement.
     fn gap(&self, elapsed: Duration) -> Duration {
         let rate = match (self.settings.rate, self.settings.alone) {
             (Some(rate), _) => rate,
@@ -199,67 +210,84 @@ impl Prober {
         Duration::from_secs(1) / rate
     }
 
-    fn idle_key(&self) -> Option<Key> {
+    fn idle_key(&self) -> Option<FreshnessProbeKey> {
         self.idle.borrow_mut().pop_front().or_else(|| {
-            let keys = &mut self.found.borrow_mut().keys;
+            let keys = &mut self.tally.borrow_mut().keys;
             let number = (*keys < KEYS_MAX).then_some(*keys)?;
             *keys += 1;
-            Some(Key::new(number))
+            Some(FreshnessProbeKey::new(number))
         })
     }
 
-    /// One probe, from the write to what was found.
-    async fn probe(self: Rc<Self>, mut key: Key, index: usize, window: Rc<Window>) {
+    /// Runs one probe and records its outcome.
+    async fn probe(
+        self: Rc<Self>,
+        mut key: FreshnessProbeKey,
+        index: usize,
+        window: Rc<MeasurementWindow>,
+    ) {
         let outcome = self.write_and_read(&mut key, self.settings.after[index], &window).await;
         self.idle.borrow_mut().push_back(key);
-        let mut found = self.found.borrow_mut();
+        let mut tally = self.tally.borrow_mut();
         match outcome {
-            Outcome::Read(probe) => {
-                let counts = &mut found.after[index];
+            ProbeOutcome::Read(probe) => {
+                let counts = &mut tally.after[index];
                 counts.reads += 1;
                 counts.fresh += u64::from(probe.fresh);
                 record(&mut counts.sent, Duration::from_micros(probe.after_us));
-                Probes::logged(&mut found.log, probe);
+                Probes::append_to_log(&mut tally.log, probe);
             }
-            Outcome::Failed => found.failed += 1,
-            Outcome::CutOff => {}
+            ProbeOutcome::Failed => tally.failed += 1,
+            ProbeOutcome::CutOff => {}
         }
     }
 
-    async fn write_and_read(&self, key: &mut Key, after: Duration, window: &Window) -> Outcome {
-        let mut name = KeyName::of_probes();
-        let name = name.of(key.number);
-        let Ok((dot, written_by)) = self.write(key, name).await else { return Outcome::Failed };
+    async fn write_and_read(
+        &self,
+        key: &mut FreshnessProbeKey,
+        after: Duration,
+        window: &MeasurementWindow,
+    ) -> ProbeOutcome {
+        let mut name = KeyName::for_probes();
+        let name = name.get(key.number);
+        let Ok((dot, written_by)) = self.write(key, name).await else {
+            return ProbeOutcome::Failed;
+        };
         let acknowledged = Instant::now();
         self.alarm.until(acknowledged + after).await;
         let sent = Instant::now();
         if sent >= window.end.get() {
-            return Outcome::CutOff;
+            return ProbeOutcome::CutOff;
         }
-        let Ok(reply) = self.read(key.number, name).await else { return Outcome::Failed };
-        let Some(seen) = known_to(&reply) else { return Outcome::Failed };
-        let micros = |time: Duration| u64::try_from(time.as_micros()).expect("a run is no era");
-        Outcome::Read(Probe {
+        let Ok(reply) = self.read(key.number, name).await else { return ProbeOutcome::Failed };
+        let Some(context) = reply_context(&reply) else { return ProbeOutcome::Failed };
+        let micros =
+            |time: Duration| u64::try_from(time.as_micros()).expect("microseconds fit in u64");
+        ProbeOutcome::Read(ProbeSample {
             acked_us: micros(acknowledged.saturating_duration_since(window.begin)),
             after_us: micros(sent - acknowledged),
             written_by,
             read_by: reply.receipt.coordinator,
-            fresh: seen.contains(&dot),
+            fresh: context.contains(&dot),
         })
     }
 
-    /// Replaces what is there. If nobody knows what that is, it is read first, as a writer of the load does.
-    /// Returns the write's dot, and who coordinated it.
-    async fn write(&self, key: &mut Key, name: &[u8]) -> Result<(Dot, u32), RequestError> {
+    /// Overwrites a probe key, reading it first if its context is unknown. Returns the write's dot
+    /// and its coordinator.
+    async fn write(
+        &self,
+        key: &mut FreshnessProbeKey,
+        name: &[u8],
+    ) -> Result<(Dot, u32), RequestError> {
         let (load, client) = (&self.load, self.load.client(key.number));
-        let seen = match key.seen.take() {
-            Some(seen) => Some(seen),
+        let context = match key.context.take() {
+            Some(context) => Some(context),
             None => client.get(name, &load.options(&load.first_read)).await?.context,
         };
-        let value = load.noise.value(load.run.value_bytes, &mut self.dice.borrow_mut());
+        let value = load.value_pool.value(load.run.value_bytes, &mut self.rng.borrow_mut());
         let options = load.options(&load.run.quorum);
-        let stored = client.put(name, value, seen.as_ref(), &options).await?;
-        key.seen = Some(stored.context);
+        let stored = client.put(name, value, context.as_ref(), &options).await?;
+        key.context = Some(stored.context);
         Ok((stored.dot, stored.receipt.coordinator))
     }
 
@@ -271,37 +299,37 @@ impl Prober {
             Err(RequestError::Unreachable { .. }) => {
                 client.get(name, &Options { via: None, ..options }).await
             }
-            answer => answer,
+            response => response,
         }
     }
 
-    /// Who coordinates a read, as the run wants it, but drawn by us: the client prefers whoever has less to do for it, and
-    /// that is often the one that has just acknowledged the write.
+    /// Picks a random coordinator for a read. The client's own choice prefers the least loaded
+    /// node, which is often the one that has just acknowledged the write.
     fn coordinator(&self, name: &[u8]) -> NodeId {
         let view = self.load.client(0).view();
         let candidates = match self.load.run.through {
-            Through::Any => self.load.members.clone(),
-            Through::Owners => {
+            ReadCoordinator::Any => self.load.members.clone(),
+            ReadCoordinator::Owners => {
                 let bucket = bucket::BucketId::default_bucket(view.bucket_n());
-                view.owners(view.partition(Token::of(&bucket.0, name))).all()
+                view.owners(view.partition(Token::for_key(&bucket.0, name))).all()
             }
         };
-        candidates[self.dice.borrow_mut().random_range(0..candidates.len())]
+        candidates[self.rng.borrow_mut().random_range(0..candidates.len())]
     }
 }
 
-impl Key {
-    fn new(number: u32) -> Key {
-        Key { number, seen: None }
+impl FreshnessProbeKey {
+    fn new(number: u32) -> FreshnessProbeKey {
+        FreshnessProbeKey { number, context: None }
     }
 }
 
-/// Keys that probes begin with. Enough that every owner has some.
+/// The initial number of probe keys, enough for every owner to have some.
 const KEYS_MIN: u32 = 256;
 
-/// Most keys, and so most probes at a time. Beyond it those that are due are skipped and counted.
+/// The maximum number of keys, and so of concurrent probes. Further probes are skipped and counted.
 const KEYS_MAX: u32 = 65_536;
 
-/// From one probe to the next beside a load: not closer, and not so far apart that a short run has none.
+/// Bounds on the interval between probes under load. The maximum ensures that a short run has some.
 const GAP_S_MIN: f64 = 0.000_1;
 const GAP_S_MAX: f64 = 0.1;

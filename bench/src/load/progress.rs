@@ -1,84 +1,84 @@
-//! The line that moves on a terminal while we work. Elsewhere nothing is shown.
+//! The progress line, shown only on a terminal.
 
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::{Pace, Run, load::measure::Measure};
+use crate::{LoadPace, RunSettings, load::measure::LoadStats};
 
-/// One moving line on stderr.
-pub(crate) struct Progress {
+/// A progress line on stderr.
+pub(crate) struct LoadProgress {
     bar: ProgressBar,
-    /// Operations that had succeeded when the line was drawn last, and when that was.
+    /// The number of successful operations at the last redraw, and its time.
     done: u64,
     at: Duration,
-    /// Operations per second that an open loop wants to send.
+    /// The target rate of an open loop.
     rate: Option<u32>,
-    /// Whether the run ends after so many operations, and not after a time.
+    /// True if the run is limited by operation count instead of time.
     counts_ops: bool,
 }
 
-/// How often the line is drawn anew.
+/// The interval between redraws.
 pub(crate) const REDRAW: Duration = Duration::from_millis(250);
 
-impl Progress {
-    /// Counts the keys that are written beforehand.
-    pub fn preload(keys: u32) -> Progress {
-        Progress::with(
+impl LoadProgress {
+    /// Creates the progress line for the preload.
+    pub fn preload(keys: u32) -> LoadProgress {
+        LoadProgress::with(
             keys.into(),
             None,
-            "writing all keys {bar:30} {human_pos}/{human_len} ({eta})",
+            "preloading keys {bar:30} {human_pos}/{human_len} ({eta})",
         )
     }
 
-    /// Follows the measured time.
-    pub fn load(run: &Run) -> Progress {
+    /// Creates the progress line for the measurement.
+    pub fn load(run: &RunSettings) -> LoadProgress {
         let length_ms = u64::try_from(run.length.as_millis()).unwrap_or(u64::MAX);
         let rate = match run.pace {
-            Pace::Closed(_) => None,
-            Pace::Open(open) => Some(open.rate),
+            LoadPace::Closed(_) => None,
+            LoadPace::Open(open) => Some(open.rate),
         };
-        let mut progress = Progress::with(run.ops.unwrap_or(length_ms), rate, "{bar:20} {msg}");
+        let mut progress = LoadProgress::with(run.ops.unwrap_or(length_ms), rate, "{bar:20} {msg}");
         progress.counts_ops = run.ops.is_some();
         progress
     }
 
-    fn with(length: u64, rate: Option<u32>, template: &str) -> Progress {
+    fn with(length: u64, rate: Option<u32>, template: &str) -> LoadProgress {
         let bar = ProgressBar::new(length); // draws on stderr, and only if that is a terminal
         bar.set_style(ProgressStyle::with_template(template).expect("constant template"));
-        Progress { bar, done: 0, at: Duration::ZERO, rate, counts_ops: false }
+        LoadProgress { bar, done: 0, at: Duration::ZERO, rate, counts_ops: false }
     }
 
-    /// Another key is written.
+    /// Counts a preloaded key.
     pub fn key_written(&self) {
         self.bar.inc(1);
     }
 
-    /// Nothing is counted yet.
+    /// Shows that the warm-up is running.
     pub fn warming_up(&self) {
         self.bar.set_message("warming up");
     }
 
-    /// Shows what has happened since the last time.
-    pub fn show(&mut self, at: Duration, measure: &Measure) {
+    /// Redraws the line with the throughput since the last call.
+    pub fn show(&mut self, at: Duration, measure: &LoadStats) {
         if self.bar.is_hidden() {
             return;
         }
         let (reads, writes) = (measure.reads.latency.len(), measure.writes.latency.len());
         let seconds = (at - self.at).as_secs_f64().max(0.001);
         let p99 = |latency: &hdrhistogram::Histogram<u64>| {
-            latency.value_at_quantile(0.99) as f64 / 1000.0 // so far
+            latency.value_at_quantile(0.99) as f64 / 1000.0 // since the start
         };
         self.bar.set_position(match self.counts_ops {
             true => reads + writes,
             false => u64::try_from(at.as_millis()).unwrap_or(u64::MAX),
         });
         let rate = (reads + writes - self.done) as f64 / seconds;
-        let mut said = format!("{:.1} s · {rate:.0}", at.as_secs_f64());
-        if let Some(wanted) = self.rate {
-            said += &format!(" of {wanted}");
+        let mut message = format!("{:.1} s · {rate:.0}", at.as_secs_f64());
+        if let Some(target) = self.rate {
+            message += &format!(" of {target}");
         }
-        said += &format!(
+        message += &format!(
             "/s · p99 reads {:.1} writes {:.1} ms · stale {} · errors {}",
             p99(&measure.reads.latency),
             p99(&measure.writes.latency),
@@ -86,15 +86,15 @@ impl Progress {
             measure.reads.failures() + measure.writes.failures(),
         );
         if measure.skipped > 0 {
-            said += &format!(" · skipped {}", measure.skipped);
+            message += &format!(" · skipped {}", measure.skipped);
         }
-        self.bar.set_message(said);
+        self.bar.set_message(message);
         (self.at, self.done) = (at, reads + writes);
     }
 }
 
-/// The line disappears with what it told about.
-impl Drop for Progress {
+/// Clears the line.
+impl Drop for LoadProgress {
     fn drop(&mut self) {
         self.bar.finish_and_clear();
     }

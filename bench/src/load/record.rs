@@ -1,10 +1,11 @@
-//! The history of a run, written to a file while it happens, for the judges of `atoll-check`.
+//! Writes the history of a run to a file, for the checkers of `atoll-check`.
 //!
-//! Workers say what they ask before they send it, and what they heard when they hear it. The lines go through a bounded
-//! queue to a thread that writes the file. If the disk cannot follow, the workers wait for it: a history with holes in it is
-//! worth nothing, and a load that is held up shows in the latencies. If the file cannot be written on, the run ends.
+//! Workers record each request before sending it and each response on arrival. Events pass through
+//! a bounded queue to a writer thread. If the disk cannot keep up, the workers block: a history
+//! with gaps is useless, and the delay is visible in the latencies. A write error ends the run.
 //!
-//! **A value says who wrote it** ([`Written`]). And the keys are new in each recorded run (`bench-3f9a01cc:0000000042`), because a history must begin where its keys begin.
+//! Each value identifies the operation that wrote it ([`ValueCodec`]). Each recorded run uses new
+//! keys (`bench-3f9a01cc:0000000042`), because a history must include every write to its keys.
 
 use std::{
     cell::{Cell, RefCell},
@@ -17,199 +18,225 @@ use std::{
 };
 
 use atoll_check::{
-    Effect, Event, Levels, Op, Reply, What, Written,
+    FailureEffect, HistoryEvent, Levels, Op, RegisterOperation, RegisterReply, ValueCodec, convert,
     history::{
-        kinds::{Answered, Asked, Told},
-        strong::{Decided, Says, Wants, Wish},
+        kinds::{CrdtReply, CrdtRequest, CrdtResponse},
+        strong::{StrongCompletion, StrongInvocation, StrongOperation, StrongResult},
     },
-    told, write_event,
+    write_event,
 };
-use atoll_client::{Effect as Left, GetReply, ReadReply, RequestError, WriteReply};
+use atoll_client::{GetReply, ReadReply, RequestError, WriteEffect as ClientEffect, WriteReply};
 use atoll_ring::Quorum;
 use tokio::{sync::oneshot, time::Instant};
 
-/// Where the workers write down what they ask and hear.
-pub(crate) struct Record {
-    lines: RefCell<Option<SyncSender<Event>>>,
+/// Records the requests and responses of all workers.
+pub(crate) struct HistoryWriter {
+    lines: RefCell<Option<SyncSender<HistoryEvent>>>,
     thread: Cell<Option<JoinHandle<io::Result<()>>>>,
     zero: Instant,
     last: Cell<Op>,
 }
 
-impl Record {
-    /// A new file. The receiver is told if it cannot be written on.
+impl HistoryWriter {
+    /// Creates the history file. The receiver gets the error if a later write fails.
     ///
     /// # Errors
-    /// The file exists already or cannot be made.
-    pub fn create(path: &Path) -> io::Result<(Record, oneshot::Receiver<io::Error>)> {
+    /// Fails if the file already exists or cannot be created.
+    pub fn create(path: &Path) -> io::Result<(HistoryWriter, oneshot::Receiver<io::Error>)> {
         let file = BufWriter::with_capacity(BUFFER_BYTES, File::create_new(path)?);
-        let (lines, heard) = sync_channel(LINES_MAX);
-        let (broken, is_broken) = oneshot::channel();
+        let (lines, events) = sync_channel(LINES_MAX);
+        let (error_channel, error_rx) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("history".into())
-            .spawn(move || write_all(file, &heard, broken))?;
-        let record = Record {
+            .spawn(move || write_all(file, &events, error_channel))?;
+        let record = HistoryWriter {
             lines: RefCell::new(Some(lines)),
             thread: Cell::new(Some(thread)),
             zero: Instant::now(),
             last: Cell::new(0),
         };
-        Ok((record, is_broken))
+        Ok((record, error_rx))
     }
 
-    /// An operation is about to be sent. Gives it its number.
+    /// Records the start of a register operation and returns its ID.
     pub fn begin(
         &self,
         session: u32,
         key: &[u8],
-        what: What,
+        op_kind: RegisterOperation,
         seen: Option<Op>,
         with: Levels,
     ) -> Op {
         let op = self.next_op();
         let key = String::from_utf8_lossy(key).into_owned();
-        self.write(Event::Begin { op, at_us: self.now(), session, key, what, seen, with });
+        self.write(HistoryEvent::Begin {
+            op,
+            at_us: self.now(),
+            session,
+            key,
+            operation: op_kind,
+            context_from: seen,
+            levels: with,
+        });
         op
     }
 
-    pub fn read(&self, op: Op, answer: &Result<GetReply, RequestError>) {
-        let reply = match answer {
-            Ok(found) => Reply::Found {
+    pub fn end_read(&self, op: Op, response: &Result<GetReply, RequestError>) {
+        let reply = match response {
+            Ok(found) => RegisterReply::Found {
                 values: found
                     .values
                     .iter()
-                    .map(|value| (Written::value(&value.bytes), told::dot(&value.dot)))
+                    .map(|value| (ValueCodec::decode(&value.bytes), convert::dot(&value.dot)))
                     .collect(),
                 context: found.context.is_some(),
             },
             Err(error) => failed(error),
         };
-        self.write(Event::End { op, at_us: self.now(), reply });
+        self.write(HistoryEvent::End { op, at_us: self.now(), reply });
     }
 
-    /// The receipt must show what the quorum asks for.
-    pub fn wrote(&self, op: Op, answer: &Result<WriteReply, RequestError>, quorum: &Quorum) {
-        let reply = match answer {
-            Ok(stored) => Reply::Stored {
-                dot: told::dot(&stored.dot),
+    /// Records the result of a register write, checking its receipt against the quorum.
+    pub fn end_write(&self, op: Op, response: &Result<WriteReply, RequestError>, quorum: &Quorum) {
+        let reply = match response {
+            Ok(stored) => RegisterReply::Stored {
+                dot: convert::dot(&stored.dot),
                 context: true,
-                untrue: stored.receipt.untrue_of_write(quorum).map(str::to_owned),
+                receipt_error: stored.receipt.write_violation(quorum).map(str::to_owned),
             },
             Err(error) => failed(error),
         };
-        self.write(Event::End { op, at_us: self.now(), reply });
+        self.write(HistoryEvent::End { op, at_us: self.now(), reply });
     }
 
-    /// The number of an operation that is about to be sent: its value holds it.
+    /// Allocates an operation ID, which is also embedded in the written value.
     pub fn next_op(&self) -> Op {
         let op = self.last.get() + 1;
         self.last.set(op);
         op
     }
 
-    /// How many operations have begun.
-    pub fn begun(&self) -> Op {
+    /// Returns the number of operations started.
+    pub fn operation_count(&self) -> Op {
         self.last.get()
     }
 
-    /// The history goes on with lines of this format.
+    /// Records the format version of the following events.
     pub fn format(&self, format: u32) {
-        self.write(Event::Format(format));
+        self.write(HistoryEvent::Format(format));
     }
 
-    /// Whoever this is works in a session.
+    /// Records that a client uses session guarantees.
     pub fn in_session(&self, session: u32) {
-        self.write(Event::InSession { session });
+        self.write(HistoryEvent::InSession { session });
     }
 
-    /// Something was broken on purpose, or healed.
-    pub fn fault(&self, kind: Option<String>, says: String) {
-        self.write(Event::Fault { at_us: self.now(), kind, says });
+    /// Records that a fault was injected or healed.
+    pub fn fault(&self, kind: Option<String>, description: String) {
+        self.write(HistoryEvent::Fault { at_us: self.now(), kind, description });
     }
 
-    /// An operation on a value that is no register is about to be sent; it has its number already.
-    pub fn asks(&self, asked: Asked) {
-        self.write(Event::Asked(Asked { at_us: self.now(), ..asked }));
+    /// Records the start of an operation on a non-register value. Its ID is already allocated.
+    pub fn begin_typed(&self, invocation: CrdtRequest) {
+        self.write(HistoryEvent::CrdtBegin(CrdtRequest { at_us: self.now(), ..invocation }));
     }
 
-    /// What a change of such a value came to.
-    pub fn changed(&self, op: Op, answer: &Result<WriteReply, RequestError>) {
-        let reply = match answer {
-            Ok(stored) => Told::Stored { dot: told::dot(&stored.dot) },
-            Err(error) => told_failed(error),
+    /// Records the result of a write to a non-register value.
+    pub fn end_typed_write(&self, op: Op, response: &Result<WriteReply, RequestError>) {
+        let reply = match response {
+            Ok(stored) => CrdtReply::Stored { dot: convert::dot(&stored.dot) },
+            Err(error) => typed_failure(error),
         };
-        self.write(Event::Answered(Answered { op, at_us: self.now(), reply }));
+        self.write(HistoryEvent::CrdtEnd(CrdtResponse { op, at_us: self.now(), reply }));
     }
 
-    /// What a read of such a value showed.
-    pub fn showed(&self, op: Op, answer: &Result<ReadReply, RequestError>) {
-        let reply = match answer {
+    /// Records the result of a read of a non-register value.
+    pub fn end_typed_read(&self, op: Op, response: &Result<ReadReply, RequestError>) {
+        let reply = match response {
             Ok(found) => {
-                // without a token nobody has ever heard of the key
+                // No token means that the key was never written.
                 let context = found.context.as_ref().and_then(|token| token.peek().ok());
-                let context = told::known(&context.unwrap_or_default());
-                Told::Found { shown: told::shown(&found.reading, Written::value), context }
+                let context = convert::to_ranges(&context.unwrap_or_default());
+                CrdtReply::Found {
+                    fields: convert::to_fields(&found.reading, ValueCodec::decode),
+                    context,
+                }
             }
-            Err(error) => told_failed(error),
+            Err(error) => typed_failure(error),
         };
-        self.write(Event::Answered(Answered { op, at_us: self.now(), reply }));
+        self.write(HistoryEvent::CrdtEnd(CrdtResponse { op, at_us: self.now(), reply }));
     }
 
-    /// Something is about to be asked of a strong key. Gives the operation its number.
-    pub fn wants(&self, session: u32, key: &str, wish: Wish) -> Op {
+    /// Records the start of an operation on a strong key and returns its ID.
+    pub fn begin_strong(&self, session: u32, key: &str, strong_op: StrongOperation) -> Op {
         let (op, key) = (self.next_op(), key.to_owned());
-        self.write(Event::Wants(Wants {
+        self.write(HistoryEvent::StrongBegin(StrongInvocation {
             op,
             at_us: self.now(),
             session,
             key,
-            wish,
-            with: None,
+            operation: strong_op,
+            transaction: None,
             token: None,
         }));
         op
     }
 
-    /// The same of several keys at once, as one transaction or one snapshot.
-    pub fn wants_together(&self, session: u32, wishes: &[(String, Wish)]) -> Vec<Op> {
+    /// Records the start of a transaction or snapshot read and returns one ID per key.
+    pub fn begin_transaction(
+        &self,
+        session: u32,
+        strong_ops: &[(String, StrongOperation)],
+    ) -> Vec<Op> {
         let first = self.last.get() + 1;
-        let want = |(key, wish): &(String, Wish)| {
+        let begin_part = |(key, strong_op): &(String, StrongOperation)| {
             let (op, at_us, with) = (self.next_op(), self.now(), Some(first));
-            let (key, wish) = (key.clone(), *wish);
-            self.write(Event::Wants(Wants { op, at_us, session, key, wish, with, token: None }));
+            let (key, strong_op) = (key.clone(), *strong_op);
+            self.write(HistoryEvent::StrongBegin(StrongInvocation {
+                op,
+                at_us,
+                session,
+                key,
+                operation: strong_op,
+                transaction: with,
+                token: None,
+            }));
             op
         };
-        wishes.iter().map(want).collect()
+        strong_ops.iter().map(begin_part).collect()
     }
 
-    /// What came of that.
-    pub fn decided(&self, op: Op, answer: &Result<Says, RequestError>) {
-        let reply = match answer {
-            Ok(said) => said.clone(),
-            Err(RequestError::TimedOut { .. } | RequestError::Lost { .. }) => Says::Silence,
+    /// Records the result of an operation on a strong key.
+    pub fn end_strong(&self, op: Op, response: &Result<StrongResult, RequestError>) {
+        let reply = match response {
+            Ok(result) => result.clone(),
+            Err(RequestError::TimedOut { .. } | RequestError::Lost { .. }) => {
+                StrongResult::NoResponse
+            }
             Err(error) => match error.revision() {
-                Some(revision) => Says::NotMet { revision },
-                None => Says::Failed { effect: effect(error), code: error.word().into() },
+                Some(revision) => StrongResult::NotMet { revision },
+                None => StrongResult::Failed { effect: effect(error), code: error.label().into() },
             },
         };
-        self.write(Event::Decided(Decided { op, at_us: self.now(), reply }));
+        self.write(HistoryEvent::StrongEnd(StrongCompletion { op, at_us: self.now(), reply }));
     }
 
-    /// What came of one key of several that were asked for together. A condition that was not met says which revision one of them has, and not of which.
-    pub fn decided_together(&self, op: Op, answer: &Result<Says, RequestError>) {
-        let answer = match answer {
+    /// Records the result for one key of a transaction. A failed condition reports a revision but
+    /// not its key, so it is recorded as a plain failure.
+    pub fn end_transaction_part(&self, op: Op, response: &Result<StrongResult, RequestError>) {
+        let response = match response {
             Err(error) if error.revision().is_some() => {
-                Ok(Says::Failed { effect: effect(error), code: error.word().into() })
+                Ok(StrongResult::Failed { effect: effect(error), code: error.label().into() })
             }
-            answer => answer.clone(),
+            response => response.clone(),
         };
-        self.decided(op, &answer);
+        self.end_strong(op, &response);
     }
 
-    /// Waits until all of it is in the file.
+    /// Waits until all events are written to the file.
     ///
     /// # Errors
-    /// Why it is not.
+    /// Returns the write error, if there was one.
     pub fn finish(&self) -> io::Result<()> {
         self.lines.borrow_mut().take();
         match self.thread.take() {
@@ -222,22 +249,22 @@ impl Record {
         u64::try_from(self.zero.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    fn write(&self, event: Event) {
+    fn write(&self, event: HistoryEvent) {
         if let Some(lines) = &*self.lines.borrow() {
-            let _ = lines.send(event); // whoever waits for the end of the run is told why it fails
+            let _ = lines.send(event); // write errors are reported through the error channel
         }
     }
 }
 
-/// Done when the history cannot be written on, and why; never, if it can.
-pub(crate) async fn until_broken(broken: oneshot::Receiver<io::Error>) -> io::Error {
-    match broken.await {
+/// Returns the first error in writing the history. Never completes if there is none.
+pub(crate) async fn wait_for_error(error_channel: oneshot::Receiver<io::Error>) -> io::Error {
+    match error_channel.await {
         Ok(error) => error,
-        Err(_) => pending().await, // it was written to its end
+        Err(_) => pending().await, // the history was written completely
     }
 }
 
-/// What the levels of a run mean for its reads and its writes.
+/// Returns the history's quorum levels for reads and for writes.
 pub(crate) fn levels(quorum: &Quorum) -> (Levels, Levels) {
     let n = quorum.n();
     let (need, owners) = (quorum.r(), quorum.pr());
@@ -248,43 +275,43 @@ pub(crate) fn levels(quorum: &Quorum) -> (Levels, Levels) {
 
 fn write_all(
     mut file: BufWriter<File>,
-    lines: &Receiver<Event>,
-    broken: oneshot::Sender<io::Error>,
+    lines: &Receiver<HistoryEvent>,
+    error_channel: oneshot::Sender<io::Error>,
 ) -> io::Result<()> {
     let written = lines.iter().try_for_each(|event| write_event(&mut file, &event));
     written.and_then(|()| file.flush()).map_err(|error| {
-        let again = io::Error::new(error.kind(), error.to_string());
-        let _ = broken.send(error); // nobody listens any more at the end of a run; then `finish` says it
-        again
+        let copy = io::Error::new(error.kind(), error.to_string());
+        let _ = error_channel.send(error); // if the run has ended, `finish` reports it
+        copy
     })
 }
 
-fn failed(error: &RequestError) -> Reply {
+fn failed(error: &RequestError) -> RegisterReply {
     match error {
-        RequestError::TimedOut { .. } | RequestError::Lost { .. } => Reply::Silence,
-        _ => Reply::Failed { effect: effect(error), code: error.word().into() },
+        RequestError::TimedOut { .. } | RequestError::Lost { .. } => RegisterReply::NoResponse,
+        _ => RegisterReply::Failed { effect: effect(error), code: error.label().into() },
     }
 }
 
-fn told_failed(error: &RequestError) -> Told {
+fn typed_failure(error: &RequestError) -> CrdtReply {
     match error {
-        RequestError::TimedOut { .. } | RequestError::Lost { .. } => Told::Silence,
-        _ => Told::Failed { effect: effect(error), code: error.word().into() },
+        RequestError::TimedOut { .. } | RequestError::Lost { .. } => CrdtReply::NoResponse,
+        _ => CrdtReply::Failed { effect: effect(error), code: error.label().into() },
     }
 }
 
-fn effect(error: &RequestError) -> Effect {
+fn effect(error: &RequestError) -> FailureEffect {
     match error.effect() {
-        Left::NotApplied => Effect::NotApplied,
-        Left::Applied(acks) => Effect::Applied(acks),
-        Left::Unknown => Effect::Unknown,
+        ClientEffect::NotApplied => FailureEffect::NotApplied,
+        ClientEffect::Applied(acks) => FailureEffect::Applied(acks),
+        ClientEffect::Unknown => FailureEffect::Unknown,
     }
 }
 
-/// Lines that may wait for the disk: a few MiB. Beyond them the workers wait, too.
+/// The capacity of the event queue, a few MiB. Workers block when it is full.
 const LINES_MAX: usize = 16_384;
 
-/// Written to the file at a time.
+/// The size of the file's write buffer.
 const BUFFER_BYTES: usize = 256 << 10;
 
 #[cfg(test)]
@@ -293,9 +320,9 @@ mod tests {
 
     use super::*;
 
-    /// In a strict request all are owners; in a sloppy one those that were asked for.
+    /// A strict quorum consists only of owners. A sloppy one requires `pr` or `pw` owners.
     #[test]
-    fn owners_are_counted_as_asked() {
+    fn required_owners_follow_strictness_pr_and_pw() {
         let check = |request: QuorumRequest, expected: (u8, u8)| {
             let (read, write) = levels(&Quorum::new(&request, 3).unwrap());
             assert_eq!((read.owners, write.owners), expected, "{request:?}");
@@ -303,30 +330,28 @@ mod tests {
         let default = QuorumRequest::default();
         check(default, (0, 0));
         check(QuorumRequest { sloppy: Some(false), ..default }, (2, 2));
-        let one = Some(atoll_ring::Level::Count(1));
+        let one = Some(atoll_ring::ConsistencyLevel::Count(1));
         check(QuorumRequest { pr: one, ..default }, (1, 0));
         check(QuorumRequest { pw: one, ..default }, (0, 1));
     }
 
-    /// What is there is not overwritten: a history is evidence.
     #[test]
-    fn an_existing_file_is_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("h.jsonl");
+    fn existing_file_is_not_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("h.jsonl");
         std::fs::write(&path, "evidence").unwrap();
-        assert!(Record::create(&path).is_err());
+        assert!(HistoryWriter::create(&path).is_err());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "evidence");
     }
 
-    /// A disk that is full is told to whoever waits for the run's end.
     #[test]
     fn a_full_disk_is_reported() {
-        let (broken, mut is_broken) = oneshot::channel();
-        let (lines, heard) = sync_channel(10);
-        lines.send(Event::Settled { at_us: 1 }).unwrap();
+        let (error_channel, mut error_rx) = oneshot::channel();
+        let (lines, events) = sync_channel(10);
+        lines.send(HistoryEvent::Converged { at_us: 1 }).unwrap();
         drop(lines);
         let full = File::options().write(true).open("/dev/full").unwrap();
-        assert!(write_all(BufWriter::new(full), &heard, broken).is_err());
-        assert_eq!(is_broken.try_recv().unwrap().kind(), io::ErrorKind::StorageFull);
+        assert!(write_all(BufWriter::new(full), &events, error_channel).is_err());
+        assert_eq!(error_rx.try_recv().unwrap().kind(), io::ErrorKind::StorageFull);
     }
 }

@@ -1,97 +1,99 @@
-//! What all workers of a run share: the keys, what is known of them, the clients, and where things are written down.
+//! The state shared by all workers of a run: keys, contexts, clients and statistics.
 
 use std::{cell::RefCell, rc::Rc, sync::Arc};
 
-use atoll_check::{Levels, Op, What};
-use atoll_client::{Client, GetReply, Level, NodeId, Options, QuorumRequest, RequestError};
+use atoll_check::{Levels, Op, RegisterOperation};
+use atoll_client::{
+    Client, ConsistencyLevel, GetReply, NodeId, Options, QuorumRequest, RequestError,
+};
 use atoll_ring::Quorum;
 use bytes::Bytes;
 use rand::{Rng as _, RngCore as _, rngs::SmallRng};
 use tokio::time::Instant;
 
 use crate::{
-    History, Keys, Run, Transfers,
+    AckHistory, KeyChooser, RunSettings, Transfers,
     load::{
-        bucket::Bucket,
+        bucket::BenchBucket,
         contexts::KnownContexts,
-        keys::Names,
-        measure::Measure,
-        record::{self, Record},
+        keys::KeyNames,
+        measure::LoadStats,
+        record::{self, HistoryWriter},
     },
-    staleness::session::{self, Session},
+    staleness::session::{self, SessionHistory},
 };
 
-/// What all workers of a run share. They live in one thread; no borrow is held across an await.
-pub(crate) struct Load {
-    pub run: Run,
-    pub bucket: Bucket,
-    pub keys: RefCell<Keys>,
-    pub history: RefCell<History>,
-    pub measure: RefCell<Measure>,
-    /// Who can be asked to coordinate.
+/// The state shared by all workers. They run on one thread, and no borrow is held across an await.
+pub(crate) struct LoadState {
+    pub run: RunSettings,
+    pub bucket: BenchBucket,
+    pub keys: RefCell<KeyChooser>,
+    pub history: RefCell<AckHistory>,
+    pub measure: RefCell<LoadStats>,
+    /// The nodes that can coordinate requests.
     pub members: Vec<NodeId>,
-    /// Sessions share them evenly.
+    /// The clients, shared evenly among the sessions.
     clients: Vec<Arc<Client>>,
-    /// By number.
-    pub sessions: RefCell<Vec<Session>>,
-    /// Where the time of acknowledgements and reads begins.
+    /// The sessions, by number.
+    pub sessions: RefCell<Vec<SessionHistory>>,
+    /// The origin of acknowledgment and read times.
     pub zero: Instant,
-    /// By key. Only the key's writer looks at it; unused when keys are shared.
-    pub known: RefCell<Vec<KnownContexts>>,
+    /// The writer's context for each key. Unused when keys are shared.
+    pub contexts: RefCell<Vec<KnownContexts>>,
     pub first_read: QuorumRequest,
     /// The running counts of the transfers workload.
     pub transfers: RefCell<Transfers>,
-    pub noise: Noise,
-    /// In the names of the keys that no other run has.
-    number: u32,
+    pub value_pool: ValuePool,
+    /// A random ID that appears in run-specific key names.
+    run_id: u32,
     pub record: Option<Recording>,
 }
 
-/// The record of a run, and what all its operations have in common.
+/// The history writer of a run and the quorum levels of its operations.
 pub(crate) struct Recording {
-    to: Rc<Record>,
+    writer: Rc<HistoryWriter>,
     pub read: Levels,
     pub first_read: Levels,
     pub write: Levels,
-    /// What the receipts of writes must show.
+    /// The quorum that write receipts must satisfy.
     quorum: Quorum,
 }
 
-impl Load {
-    /// Nothing is written, nothing is known.
+impl LoadState {
+    /// Creates the initial state of a run.
     pub fn new(
-        run: Run,
-        bucket: Bucket,
+        run: RunSettings,
+        bucket: BenchBucket,
         clients: &[Arc<Client>],
-        record: Option<Rc<Record>>,
-        dice: &mut SmallRng,
-    ) -> Load {
-        let noise = Noise::new(run.value_bytes_most(), dice);
+        record: Option<Rc<HistoryWriter>>,
+        rng: &mut SmallRng,
+    ) -> LoadState {
+        let value_pool = ValuePool::new(run.largest_value_bytes(), rng);
         let keys_remembered = session::keys_max(run.sessions());
         let quorum = |request: &QuorumRequest| {
             let quorum = Quorum::new(request, bucket.copies);
             quorum.expect("the run was checked")
         };
         let first_read = run.first_read(bucket.copies).expect("the run was checked");
-        let record = record.map(|to| {
+        let record = record.map(|writer| {
             let (first_read, quorum) = (quorum(&first_read), quorum(&run.quorum));
             let ((read, write), (first_read, _)) =
                 (record::levels(&quorum), record::levels(&first_read));
-            Recording { to, read, first_read, write, quorum }
+            Recording { writer, read, first_read, write, quorum }
         });
-        let sessions = (0..run.sessions()).map(|_| Session::new(keys_remembered));
-        Load {
-            keys: RefCell::new(Keys::new(run.keys, run.sessions(), run.distribution)),
-            history: RefCell::new(History::new(run.keys)),
-            measure: RefCell::new(Measure::new()),
+        let sessions = (0..run.sessions()).map(|_| SessionHistory::new(keys_remembered));
+        LoadState {
+            keys: RefCell::new(KeyChooser::new(run.keys, run.sessions(), run.distribution)),
+            history: RefCell::new(AckHistory::new(run.keys)),
+            measure: RefCell::new(LoadStats::new()),
             members: clients[0].view().members().iter().map(|member| member.id).collect(),
             clients: clients.to_vec(),
             sessions: RefCell::new(sessions.collect()),
             zero: Instant::now(),
-            known: RefCell::new(vec![KnownContexts::default(); run.keys as usize]),
+            contexts: RefCell::new(vec![KnownContexts::default(); run.keys as usize]),
             first_read,
-            noise,
-            number: rand::random(),
+            value_pool,
+            run_id: rand::random(),
             transfers: RefCell::default(),
             record,
             run,
@@ -99,17 +101,17 @@ impl Load {
         }
     }
 
-    /// What the keys are called.
-    pub fn names(&self) -> Names {
-        Names::new(self.number, if self.record.is_some() { 0 } else { self.run.keys })
+    /// Returns a formatter for key names.
+    pub fn names(&self) -> KeyNames {
+        KeyNames::new(self.run_id, if self.record.is_some() { 0 } else { self.run.keys })
     }
 
-    /// Whoever speaks for this session.
+    /// Returns the client that a session uses.
     pub fn client(&self, session: u32) -> &Client {
         &self.clients[session as usize % self.clients.len()]
     }
 
-    /// What a request is sent with.
+    /// Returns the request options for a quorum.
     pub fn options(&self, quorum: &QuorumRequest) -> Options {
         Options {
             bucket: self.run.bucket.clone(),
@@ -119,8 +121,8 @@ impl Load {
         }
     }
 
-    /// What all owners of a key together know of it. Fails if one of them does not answer; of a strong key, if half of them do
-    /// not.
+    /// Reads a key from all its owners, failing if one does not respond. A strong key needs only a
+    /// majority.
     pub async fn get_from_all_owners(
         &self,
         key: u32,
@@ -130,7 +132,7 @@ impl Load {
             true => QuorumRequest::default(),
             false => QuorumRequest {
                 n: self.run.quorum.n,
-                r: Some(Level::All),
+                r: Some(ConsistencyLevel::All),
                 sloppy: Some(false),
                 ..QuorumRequest::default()
             },
@@ -138,55 +140,59 @@ impl Load {
         self.client(key).get(name, &self.options(&quorum)).await
     }
 
-    /// Makes room for a key that nobody has written, and gives it to its writer: who that is, and which key.
+    /// Allocates a new key and returns its writer and its index.
     ///
-    /// Each time the keys have doubled their tables move. With a million of them that takes long enough to be seen as slip.
+    /// The per-key tables are reallocated whenever the key count doubles. With a million keys, that
+    /// takes long enough to show up as schedule slip.
     pub fn new_key(&self) -> (u32, u32) {
         let mut keys = self.keys.borrow_mut();
         let key = keys.insert();
-        self.history.borrow_mut().grow(keys.begun());
-        self.known.borrow_mut().resize_with(keys.begun() as usize, KnownContexts::default);
+        self.history.borrow_mut().grow(keys.allocated());
+        self.contexts.borrow_mut().resize_with(keys.allocated() as usize, KnownContexts::default);
         (keys.writer_of(key), key)
     }
 
-    /// Writes down what is about to be asked; gives 0 if nobody records.
+    /// Records the start of an operation in the history. Returns its ID, or 0 if no history is
+    /// recorded.
     pub fn begin(
         &self,
         session: u32,
         name: &[u8],
-        what: What,
+        op_kind: RegisterOperation,
         seen: Option<Op>,
         levels: impl FnOnce(&Recording) -> Levels,
     ) -> Op {
-        let begin = |record: &Recording| record.to.begin(session, name, what, seen, levels(record));
+        let begin =
+            |record: &Recording| record.writer.begin(session, name, op_kind, seen, levels(record));
         self.record.as_ref().map_or(0, begin)
     }
 
-    /// Writes down what was heard.
-    pub fn recorded(&self, write: impl FnOnce(&Record, &Quorum)) {
+    /// Calls `write` to record a response, if a history is recorded.
+    pub fn recorded(&self, write: impl FnOnce(&HistoryWriter, &Quorum)) {
         if let Some(record) = &self.record {
-            write(&record.to, &record.quorum);
+            write(&record.writer, &record.quorum);
         }
     }
 }
 
-/// Where values are cut from: incompressible bytes, drawn once.
-pub struct Noise(Bytes);
+/// A buffer of incompressible random bytes from which values are sliced.
+pub struct ValuePool(Bytes);
 
-impl Noise {
-    /// For values of up to so many bytes.
-    pub fn new(value_bytes_max: usize, dice: &mut SmallRng) -> Noise {
-        let mut noise = vec![0; value_bytes_max + NOISE_BYTES];
-        dice.fill_bytes(&mut noise);
-        Noise(noise.into())
+impl ValuePool {
+    /// Creates a pool for values of up to `value_bytes_max` bytes.
+    pub fn new(value_bytes_max: usize, rng: &mut SmallRng) -> ValuePool {
+        let mut value_pool = vec![0; value_bytes_max + POOL_BYTES];
+        rng.fill_bytes(&mut value_pool);
+        ValuePool(value_pool.into())
     }
 
-    /// A value of so many bytes, without a copy.
-    pub fn value(&self, bytes: usize, dice: &mut SmallRng) -> Bytes {
-        let from = dice.random_range(0..=NOISE_BYTES);
+    /// Returns a value of `bytes` bytes without copying.
+    pub fn value(&self, bytes: usize, rng: &mut SmallRng) -> Bytes {
+        let from = rng.random_range(0..=POOL_BYTES);
         self.0.slice(from..from + bytes)
     }
 }
 
-/// Values begin anywhere in so much noise, so that few share enough bytes for a compressor to find.
-const NOISE_BYTES: usize = 4 << 20;
+/// The range of start offsets, large enough that values rarely overlap in a way that a compressor
+/// could exploit.
+const POOL_BYTES: usize = 4 << 20;

@@ -1,13 +1,13 @@
-//! Whether anybody still answers.
+//! Detects a cluster that has stopped responding.
 //!
-//! A cluster that dies in the midst of a run leaves the load with nothing but errors. The run then ends with what it has, and says
-//! since when that was so: else the silence would be averaged into the figures of the time before.
+//! If the cluster fails during a run, every operation fails. The run then ends early and reports
+//! when the stall began, because the stall would otherwise be silently averaged into the results.
 
 use std::time::Duration;
 
-use crate::load::{measure::Measure, probe::Prober};
+use crate::load::{measure::LoadStats, probe::Prober};
 
-/// What has come of all operations so far.
+/// The number of successful and failed operations so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Outcomes {
     pub successes: u64,
@@ -15,10 +15,10 @@ pub(crate) struct Outcomes {
 }
 
 impl Outcomes {
-    /// Of the load and of the probes.
-    pub fn of(measure: &Measure, prober: Option<&Prober>) -> Outcomes {
+    /// Sums the outcomes of the load and the probes.
+    pub fn from_stats(measure: &LoadStats, prober: Option<&Prober>) -> Outcomes {
         let probes = prober.map(Prober::outcomes).unwrap_or_default();
-        let Measure { reads, writes, .. } = measure;
+        let LoadStats { reads, writes, .. } = measure;
         Outcomes {
             successes: reads.latency.len() + writes.latency.len() + probes.successes,
             failures: reads.failures() + writes.failures() + probes.failures,
@@ -26,25 +26,26 @@ impl Outcomes {
     }
 }
 
-/// The last sign of life.
+/// Tracks the time of the last successful operation.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StallDetector {
-    /// When there was one, since the measured time began.
+    /// The time of the last success, relative to the start of the measurement.
     last: Duration,
-    /// What had been counted by then.
+    /// The counts at that time.
     counted: Outcomes,
 }
 
 impl StallDetector {
-    /// Looks whether anything has succeeded since it was felt last.
-    pub fn feel(&mut self, now: Duration, counted: Outcomes) {
+    /// Records whether any operation has succeeded since the last call.
+    pub fn observe(&mut self, now: Duration, counted: Outcomes) {
         if counted.successes > self.counted.successes {
             *self = StallDetector { last: now, counted };
         }
     }
 
-    /// Since when everything has failed; `None` if that is not long ago, or nothing was tried.
-    pub fn gone_since(
+    /// Returns the time since which all operations have failed. Returns `None` if that is less than
+    /// `limit` ago or nothing was attempted.
+    pub fn stalled_since(
         &self,
         now: Duration,
         limit: Duration,
@@ -55,21 +56,23 @@ impl StallDetector {
     }
 }
 
-/// A silence of so long at the end of a run is told; in a short run, a quarter of it.
-pub(crate) const TOLD_AFTER: Duration = Duration::from_secs(2);
+/// A stall of this length at the end of a run is reported. A short run uses a quarter of its
+/// duration.
+pub(crate) const REPORT_AFTER: Duration = Duration::from_secs(2);
 
-/// After so long nobody waits any more, unless something is broken on purpose. Longer than it takes to restart a node by hand.
-pub(crate) const GIVEN_UP_AFTER: Duration = Duration::from_secs(30);
+/// A stall of this length ends the run, unless an injected fault is active. It is longer than a
+/// manual node restart.
+pub(crate) const ABORT_AFTER: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// `s` succeeds, `f` fails, each in a second of its own, `.` is a second without anything. Said is since when all has failed.
+    /// Each character is one second: `s` a success, `f` a failure and `.` no operation.
     #[test]
-    fn only_failures_without_a_success_are_a_death() {
+    fn stall_requires_failures_and_no_success() {
         let check = |script: &str, expected: Option<u64>| {
-            let (mut pulse, mut counted) = (StallDetector::default(), Outcomes::default());
+            let (mut detector, mut counted) = (StallDetector::default(), Outcomes::default());
             let second = Duration::from_secs(1);
             let mut now = Duration::ZERO;
             for step in script.chars() {
@@ -79,15 +82,15 @@ mod tests {
                     'f' => counted.failures += 1,
                     _ => {}
                 }
-                pulse.feel(now, counted);
+                detector.observe(now, counted);
             }
-            let since = pulse.gone_since(now, 2 * second, counted);
+            let since = detector.stalled_since(now, 2 * second, counted);
             assert_eq!(since.map(|since| since.as_secs()), expected, "{script}");
         };
         check("", None);
         check("sss", None);
-        check("s....", None); // nobody asked
-        check("sf", None); // not for long
+        check("s....", None); // no attempts
+        check("sf", None); // too short
         check("sff", Some(1));
         check("s.f", Some(1));
         check("fff", Some(0));

@@ -7,19 +7,19 @@
 
 use std::{ops::Range, time::Duration};
 
-use atoll_client::{Effect, Options, Reading, RequestError};
+use atoll_client::{Options, ReadValue, RequestError, WriteEffect};
 use bytes::Bytes;
 use rand::{Rng as _, rngs::SmallRng, seq::SliceRandom as _};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{RunError, shared::Load};
+use super::{BenchError, shared::LoadState};
 
 /// The number of accounts in a group.
 pub(crate) const GROUP: u32 = 10;
 const INITIAL_BALANCE: i64 = 100;
 
-/// How long the final read of a group is retried; a node may just have failed.
+/// The time limit for retrying the final read of a group. A node may just have failed.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 const VERIFY_BACKOFF: Duration = Duration::from_millis(20);
 
@@ -71,7 +71,7 @@ impl Transfer {
     /// Commits the transfer and counts its outcome.
     pub async fn commit(
         self,
-        load: &Load,
+        load: &LoadState,
         session: u32,
         options: &Options,
     ) -> Result<(), RequestError> {
@@ -87,14 +87,14 @@ impl Transfer {
         let mut counts = load.transfers.borrow_mut();
         match &outcome {
             Ok(_) => counts.acknowledged += 1,
-            Err(error) => counts.unknown += u64::from(error.effect() != Effect::NotApplied),
+            Err(error) => counts.unknown += u64::from(error.effect() != WriteEffect::NotApplied),
         }
         outcome.map(drop)
     }
 }
 
 /// Returns the name of an account or of a session's transfer counter.
-pub(crate) fn key_name(load: &Load, key: u32) -> Bytes {
+pub(crate) fn key_name(load: &LoadState, key: u32) -> Bytes {
     match key.checked_sub(load.run.keys) {
         None => format!("account/{key:07}").into(),
         Some(session) => format!("transfers/{session}").into(),
@@ -102,14 +102,18 @@ pub(crate) fn key_name(load: &Load, key: u32) -> Bytes {
 }
 
 /// Stores the initial value of an account or a transfer counter.
-pub(crate) async fn reset(load: &Load, key: u32, options: &Options) -> Result<(), RequestError> {
+pub(crate) async fn reset(
+    load: &LoadState,
+    key: u32,
+    options: &Options,
+) -> Result<(), RequestError> {
     let value = if key < load.run.keys { INITIAL_BALANCE } else { 0 };
     load.client(key).put(&key_name(load, key), value.to_string(), None, options).await.map(drop)
 }
 
 /// Reads a snapshot of the group that contains `account` and records whether its total is correct.
 pub(crate) async fn check_group(
-    load: &Load,
+    load: &LoadState,
     account: u32,
     options: &Options,
 ) -> Result<(), RequestError> {
@@ -124,7 +128,7 @@ pub(crate) async fn check_group(
 }
 
 /// Reads all accounts and transfer counters after the load has ended.
-pub(crate) async fn verify(load: &Load) -> Result<Transfers, RunError> {
+pub(crate) async fn verify(load: &LoadState) -> Result<Transfers, BenchError> {
     let accounts = load.run.keys;
     let mut result = load.transfers.take();
     result.expected = i64::from(accounts) * INITIAL_BALANCE;
@@ -137,24 +141,24 @@ pub(crate) async fn verify(load: &Load) -> Result<Transfers, RunError> {
     Ok(result)
 }
 
-async fn total_with_retries(load: &Load, keys: Range<u32>) -> Result<i64, RunError> {
+async fn total_with_retries(load: &LoadState, keys: Range<u32>) -> Result<i64, BenchError> {
     let (options, deadline) = (load.options(&load.run.quorum), Instant::now() + VERIFY_TIMEOUT);
     loop {
         match total(load, keys.clone(), &options).await {
             Ok(total) => return Ok(total),
-            Err(error) if Instant::now() >= deadline => return Err(RunError::Verify(error)),
+            Err(error) if Instant::now() >= deadline => return Err(BenchError::Verify(error)),
             Err(_) => sleep(VERIFY_BACKOFF).await,
         }
     }
 }
 
 /// Returns the sum of the keys' values in one snapshot.
-async fn total(load: &Load, keys: Range<u32>, options: &Options) -> Result<i64, RequestError> {
+async fn total(load: &LoadState, keys: Range<u32>, options: &Options) -> Result<i64, RequestError> {
     let client = load.client(keys.start / GROUP);
     let names: Vec<Bytes> = keys.map(|key| key_name(load, key)).collect();
     let replies = client.snapshot(&names, options).await?;
     let values = replies.iter().filter_map(|reply| match &reply.reading {
-        Reading::Strong { value: Some(value), .. } => {
+        ReadValue::Strong { value: Some(value), .. } => {
             str::from_utf8(value).ok()?.parse::<i64>().ok()
         }
         _ => None,

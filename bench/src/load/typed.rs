@@ -10,10 +10,10 @@ use rand::{Rng as _, rngs::SmallRng};
 use tokio::time::Instant;
 
 use super::{
-    shared::Load,
+    shared::LoadState,
     transfers::{self, Transfer},
-    window::Due,
-    worker::Worker,
+    window::ScheduledStart,
+    worker::LoadWorker,
 };
 
 /// The number of elements in each set.
@@ -54,7 +54,7 @@ impl Requests {
 }
 
 /// One request, with the indexes of its keys.
-pub(crate) enum Request {
+pub(crate) enum WorkloadRequest {
     Increment(u32),
     /// Adds a range of elements to a set.
     SetAdd(u32, Range<u32>),
@@ -66,9 +66,9 @@ pub(crate) enum Request {
     Snapshot(u32),
 }
 
-impl Request {
+impl WorkloadRequest {
     /// Draws the next request of a session. Returns `None` if the run sends gets and puts.
-    pub fn draw(load: &Load, session: u32, rng: &mut SmallRng) -> Option<Request> {
+    pub fn draw(load: &LoadState, session: u32, rng: &mut SmallRng) -> Option<WorkloadRequest> {
         let keys = load.keys.borrow();
         let written = |rng: &mut SmallRng| match load.run.shared_keys {
             true => keys.any(rng),
@@ -76,57 +76,58 @@ impl Request {
         };
         Some(match load.run.requests {
             Requests::GetPut => return None,
-            Requests::Increment => Request::Increment(written(rng)),
+            Requests::Increment => WorkloadRequest::Increment(written(rng)),
             Requests::SetAdd => {
                 let element = rng.random_range(0..SET_ELEMENTS);
-                Request::SetAdd(written(rng), element..element + 1)
+                WorkloadRequest::SetAdd(written(rng), element..element + 1)
             }
             Requests::MultiGet => {
-                Request::MultiGet((0..MULTI_GET_KEYS).map(|_| keys.any(rng)).collect())
+                WorkloadRequest::MultiGet((0..MULTI_GET_KEYS).map(|_| keys.any(rng)).collect())
             }
             Requests::Transfers { accounts } => match rng.random_bool(load.run.read_ratio) {
-                true => Request::Snapshot(keys.any(rng)),
-                false => Request::Transfer(Transfer::draw(keys.any(rng), accounts, rng)),
+                true => WorkloadRequest::Snapshot(keys.any(rng)),
+                false => WorkloadRequest::Transfer(Transfer::draw(keys.any(rng), accounts, rng)),
             },
         })
     }
 
     /// Returns the request that preloads a key, or `None` if a plain put does.
-    pub fn preload(requests: Requests, key: u32) -> Option<Request> {
+    pub fn preload(requests: Requests, key: u32) -> Option<WorkloadRequest> {
         match requests {
             Requests::GetPut | Requests::MultiGet => None,
-            Requests::Increment => Some(Request::Increment(key)),
-            Requests::SetAdd => Some(Request::SetAdd(key, 0..SET_ELEMENTS)),
-            Requests::Transfers { .. } => Some(Request::Reset(key)),
+            Requests::Increment => Some(WorkloadRequest::Increment(key)),
+            Requests::SetAdd => Some(WorkloadRequest::SetAdd(key, 0..SET_ELEMENTS)),
+            Requests::Transfers { .. } => Some(WorkloadRequest::Reset(key)),
         }
     }
 }
 
-impl Worker {
+impl LoadWorker {
     /// Returns the name of a key.
     pub fn key_name(&mut self, key: u32) -> Bytes {
         match self.load.run.requests {
             Requests::Transfers { .. } => transfers::key_name(&self.load, key),
-            _ => Bytes::copy_from_slice(self.name.of(key)),
+            _ => Bytes::copy_from_slice(self.name.get(key)),
         }
     }
 
-    /// Sends a request and records its outcome if it `counts`.
+    /// Sends a request, and records its outcome if `measured_at` is set.
     ///
     /// Increments use `client_session` if there is one, as an application's would. An open loop has
     /// none, because the requests of a session must not overlap.
     pub async fn send(
         &mut self,
-        (session, request): (u32, Request),
+        (session, request): (u32, WorkloadRequest),
         client_session: Option<&mut Session<'_>>,
-        due: Due,
-        counts: Option<Duration>,
+        scheduled: ScheduledStart,
+        measured_at: Option<Duration>,
     ) -> Result<(), RequestError> {
-        let is_read = matches!(request, Request::MultiGet(_) | Request::Snapshot(_));
-        let began = Instant::now();
+        let is_read =
+            matches!(request, WorkloadRequest::MultiGet(_) | WorkloadRequest::Snapshot(_));
+        let started_at = Instant::now();
         let outcome = self.execute(session, request, client_session).await;
-        let took = began.elapsed();
-        if let Some(at) = counts {
+        let elapsed = started_at.elapsed();
+        if let Some(at) = measured_at {
             let measure = &mut *self.load.measure.borrow_mut();
             let row = measure.time_line.at(at);
             let (total, second) = match is_read {
@@ -135,8 +136,8 @@ impl Worker {
             };
             match &outcome {
                 Ok(()) => {
-                    total.succeeded(due.latency(took), took);
-                    second.succeeded(due.latency(took));
+                    total.succeeded(scheduled.latency(elapsed), elapsed);
+                    second.succeeded(scheduled.latency(elapsed));
                 }
                 Err(error) => {
                     second.failed();
@@ -153,31 +154,33 @@ impl Worker {
     async fn execute(
         &mut self,
         session: u32,
-        request: Request,
+        request: WorkloadRequest,
         client_session: Option<&mut Session<'_>>,
     ) -> Result<(), RequestError> {
         let load = self.load.clone();
         let client = load.client(session);
         let (key, operation) = match request {
-            Request::Increment(key) => (key, Operation::Increment(Increment::Once(1))),
-            Request::SetAdd(key, elements) => {
+            WorkloadRequest::Increment(key) => (key, Operation::Increment(Increment::Once(1))),
+            WorkloadRequest::SetAdd(key, elements) => {
                 let element = |number| Bytes::from(format!("element {number:012}"));
                 (key, Operation::Add(elements.map(element).collect()))
             }
-            Request::MultiGet(keys) => {
+            WorkloadRequest::MultiGet(keys) => {
                 let keys: Vec<Bytes> = keys.into_iter().map(|key| self.key_name(key)).collect();
                 let replies = client.read_many(&keys, &self.options).await;
                 return replies.into_iter().try_for_each(|reply| reply.map(drop));
             }
-            Request::Reset(key) => return transfers::reset(&load, key, &self.options).await,
-            Request::Transfer(transfer) => {
+            WorkloadRequest::Reset(key) => {
+                return transfers::reset(&load, key, &self.options).await;
+            }
+            WorkloadRequest::Transfer(transfer) => {
                 return transfer.commit(&load, session, &self.options).await;
             }
-            Request::Snapshot(key) => {
+            WorkloadRequest::Snapshot(key) => {
                 return transfers::check_group(&load, key, &self.options).await;
             }
         };
-        let name = self.name.of(key);
+        let name = self.name.get(key);
         match client_session {
             Some(session) => session.change(name, &operation, None, &self.options).await.map(drop),
             None => client.change(name, &operation, None, &self.options).await.map(drop),

@@ -1,4 +1,5 @@
-//! Which operations count, and from when their latency does.
+//! The measurement window, which determines the operations that are counted and the start of their
+//! latency.
 
 use std::{cell::Cell, time::Duration};
 
@@ -7,29 +8,35 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::Run;
+use crate::RunSettings;
 
-/// Between which moments an operation must begin to be counted.
-pub struct Window {
+/// The period in which an operation must start to be counted.
+pub struct MeasurementWindow {
     pub(crate) begin: Instant,
-    /// It moves when the user interrupts, and when there were enough operations.
+    /// The end. It moves earlier on an interrupt or when the operation limit is reached.
     pub(crate) end: Cell<Instant>,
-    /// How many more are wanted.
-    left: Cell<u64>,
-    /// Told when the last one has begun.
+    /// The number of operations that may still be counted.
+    remaining: Cell<u64>,
+    /// Notified when the last counted operation has started.
     pub(crate) closed: Notify,
 }
 
-impl Window {
-    /// As long and for as many operations as the run wants.
-    pub fn new(begin: Instant, run: &Run) -> Window {
-        let left = Cell::new(run.ops.unwrap_or(u64::MAX));
-        Window { begin, end: Cell::new(begin + run.length), left, closed: Notify::new() }
+impl MeasurementWindow {
+    /// Creates a window with the run's duration and operation limit.
+    pub fn new(begin: Instant, run: &RunSettings) -> MeasurementWindow {
+        let remaining = Cell::new(run.ops.unwrap_or(u64::MAX));
+        MeasurementWindow {
+            begin,
+            end: Cell::new(begin + run.length),
+            remaining,
+            closed: Notify::new(),
+        }
     }
 
     /// Runs one worker of a closed loop until the window closes.
     ///
-    /// `operation` receives the result of [`Window::counts`] and may return a time to pause.
+    /// `operation` receives the result of [`MeasurementWindow::admit`] and may return a time to
+    /// pause.
     pub async fn closed_loop(
         &self,
         mut operation: impl AsyncFnMut(Option<Duration>) -> Option<Duration>,
@@ -39,21 +46,21 @@ impl Window {
             if now >= self.end.get() {
                 return;
             }
-            if let Some(pause) = operation(self.counts(now)).await {
+            if let Some(pause) = operation(self.admit(now)).await {
                 sleep(pause).await;
             }
         }
     }
 
-    /// An operation begins at this moment. If it is counted: how long that is after the beginning. The last one that is wanted
-    /// closes the window.
-    pub fn counts(&self, moment: Instant) -> Option<Duration> {
-        if moment >= self.end.get() || self.left.get() == 0 {
+    /// Registers an operation that starts at `moment`. If it is counted, returns its offset into
+    /// the window. Reaching the operation limit closes the window.
+    pub fn admit(&self, moment: Instant) -> Option<Duration> {
+        if moment >= self.end.get() || self.remaining.get() == 0 {
             return None;
         }
         let after = moment.checked_duration_since(self.begin)?;
-        self.left.set(self.left.get() - 1);
-        if self.left.get() == 0 {
+        self.remaining.set(self.remaining.get() - 1);
+        if self.remaining.get() == 0 {
             self.end.set(moment + Duration::from_nanos(1));
             self.closed.notify_one();
         }
@@ -61,21 +68,21 @@ impl Window {
     }
 }
 
-/// When an operation should have been sent.
+/// The time from which an operation's latency is measured.
 #[derive(Clone, Copy)]
-pub(crate) enum Due {
-    /// Whenever a worker was free. So its latency is how long it took.
-    Whenever,
-    /// At that moment. Its latency counts from there.
+pub(crate) enum ScheduledStart {
+    /// The operation is sent as soon as a worker is free, so its latency is its service time.
+    Immediate,
+    /// The operation was scheduled for this time.
     At(Instant),
 }
 
-impl Due {
-    /// How long its user has waited for an operation that took so long and has just ended.
-    pub fn latency(self, took: Duration) -> Duration {
+impl ScheduledStart {
+    /// Returns the latency of an operation that has just finished with the given service time.
+    pub fn latency(self, elapsed: Duration) -> Duration {
         match self {
-            Due::Whenever => took,
-            Due::At(intended) => intended.elapsed(),
+            ScheduledStart::Immediate => elapsed,
+            ScheduledStart::At(intended) => intended.elapsed(),
         }
     }
 }
@@ -84,19 +91,18 @@ impl Due {
 mod tests {
     use super::*;
 
-    /// What began too early or too late does not count. The last operation that is wanted closes the window, and whoever waits
-    /// for that is told.
+    /// Operations outside the window are not counted.
     #[tokio::test(start_paused = true)]
-    async fn the_last_one_closes_the_window() {
+    async fn window_closes_at_the_operation_limit() {
         let second = Duration::from_secs(1);
         let begin = Instant::now() + second;
-        let run = Run { ops: Some(2), length: second * 10, ..Run::default() };
-        let window = Window::new(begin, &run);
-        assert_eq!(window.counts(begin - second / 2), None);
-        assert_eq!(window.counts(begin + second), Some(second));
-        assert_eq!(window.counts(begin + second * 2), Some(second * 2));
+        let run = RunSettings { ops: Some(2), length: second * 10, ..RunSettings::default() };
+        let window = MeasurementWindow::new(begin, &run);
+        assert_eq!(window.admit(begin - second / 2), None);
+        assert_eq!(window.admit(begin + second), Some(second));
+        assert_eq!(window.admit(begin + second * 2), Some(second * 2));
         window.closed.notified().await;
         assert!(window.end.get() < begin + second * 3);
-        assert_eq!(window.counts(begin + second * 2), None, "two were wanted");
+        assert_eq!(window.admit(begin + second * 2), None, "the limit is two operations");
     }
 }

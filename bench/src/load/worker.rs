@@ -1,101 +1,115 @@
-//! One worker: an operation, its answer, what is learned from it.
+//! A worker, which performs one operation at a time and records the result.
 //!
-//! A read takes its snapshot of what must be visible, is sent, and is judged by the context that comes back. A write
-//! passes what its session has seen of the key, and becomes part of the history when it is acknowledged. What is made of the
-//! two, inserts and read-modify-writes, stands in `compound.rs`.
+//! A read takes a snapshot of the writes that must be visible, and is checked against it using the
+//! returned context. A write passes its session's context for the key, and is added to the history
+//! when acknowledged. Inserts and read-modify-writes are in `compound.rs`.
 //!
-//! In a **closed loop** a worker belongs to one session and goes on for ever. In an open loop workers are lent out, one
-//! operation each: they are the room that an operation needs.
+//! In a **closed loop**, a worker belongs to one session for the entire run. In an open loop,
+//! workers are pooled, and each provides the buffers for one operation.
 //!
-//! Little is allocated per operation beyond what the client does: keys are spelt into a buffer, values are slices of a
-//! pool of noise, snapshots use their room again.
+//! Workers allocate little beyond what the client does: key names use a buffer, values are slices
+//! of a shared pool, and snapshots are reused.
 
 use std::{rc::Rc, time::Duration};
 
-use atoll_check::{Op, What, Written};
+use atoll_check::{Op, RegisterOperation, ValueCodec};
 use atoll_client::{
-    Condition, Context, ContextToken, Effect, GetReply, NodeId, Options, RequestError, WriteReply,
+    CausalContext, ChangeCondition, ContextToken, GetReply, NodeId, Options, RequestError,
+    WriteEffect, WriteReply,
 };
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Snapshot, Verdict,
+    AckSnapshot, ReadVerdict,
     load::{
         bucket::is_conflict,
-        compound::Rewrite,
-        contexts::{Token, Turn, known_to, revision, shown_by, written},
-        keys::Names,
-        measure::Judged,
-        operation::{Deed, Operation, SeededRng},
-        shared::Load,
-        window::{Due, Window},
+        compound::ReadModifyWriteOp,
+        contexts::{
+            PutTicket, SourcedContext, reply_context, returned_dots, revision,
+            write_dot_and_context,
+        },
+        keys::KeyNames,
+        measure::ReadCheck,
+        operation::{LoadAction, LoadOperation, OperationGenerator},
+        shared::LoadState,
+        window::{MeasurementWindow, ScheduledStart},
     },
-    staleness::session::{Expected, Kept},
+    staleness::session::{RequiredDots, SessionCheck},
 };
 
-/// One of those who keep the cluster busy.
-pub(crate) struct Worker {
-    pub load: Rc<Load>,
-    pub name: Names,
-    must_show: Snapshot,
-    expected: Expected,
+/// A worker and its reusable buffers.
+pub(crate) struct LoadWorker {
+    pub load: Rc<LoadState>,
+    pub name: KeyNames,
+    required_writes: AckSnapshot,
+    expected: RequiredDots,
     pub options: Options,
-    options_of_first_read: Options,
+    first_read_options: Options,
 }
 
-impl Worker {
-    /// A worker with room for one operation.
-    pub fn new(load: Rc<Load>) -> Worker {
+impl LoadWorker {
+    /// Creates a worker.
+    pub fn new(load: Rc<LoadState>) -> LoadWorker {
         let insist = load.run.insist;
-        Worker {
+        LoadWorker {
             name: load.names(),
-            must_show: Snapshot::default(),
-            expected: Expected::default(),
-            options: Options { insist, ..load.options(&load.run.quorum) },
-            options_of_first_read: Options { insist, ..load.options(&load.first_read) },
+            required_writes: AckSnapshot::default(),
+            expected: RequiredDots::default(),
+            options: Options { bypass_throttle: insist, ..load.options(&load.run.quorum) },
+            first_read_options: Options {
+                bypass_throttle: insist,
+                ..load.options(&load.first_read)
+            },
             load,
         }
     }
 
-    /// The closed loop: reads and writes, one after the other, until the window closes.
-    pub async fn work(mut self, mut chance: SeededRng, window: Rc<Window>) {
+    /// Runs a closed loop: performs one operation after another until the window closes.
+    pub async fn work(mut self, mut generator: OperationGenerator, window: Rc<MeasurementWindow>) {
         let load = self.load.clone();
-        let mut client_session = load.client(chance.session).session().for_counting();
-        let operation = async |counts| {
-            let done = match chance.draw(&load) {
-                Operation { session, deed: Deed::Typed(request) } => {
+        let mut client_session = load.client(generator.session).session().for_counting();
+        let operation = async |measured_at| {
+            let result = match generator.draw(&load) {
+                LoadOperation { session, action: LoadAction::Typed(request) } => {
                     let client_session = Some(&mut client_session);
-                    self.send((session, request), client_session, Due::Whenever, counts).await
+                    self.send(
+                        (session, request),
+                        client_session,
+                        ScheduledStart::Immediate,
+                        measured_at,
+                    )
+                    .await
                 }
-                operation => self.perform(operation, Due::Whenever, counts).await,
+                operation => self.perform(operation, ScheduledStart::Immediate, measured_at).await,
             };
-            done.err().filter(|error| !is_conflict(error)).map(|error| pause(&error))
+            result.err().filter(|error| !is_conflict(error)).map(|error| pause(&error))
         };
         window.closed_loop(operation).await;
     }
 
-    /// Writes each of a session's keys once, whatever was there.
+    /// Writes each of a session's keys once, replacing any existing value.
     ///
     /// # Errors
-    /// The first key that could not be written, and why.
+    /// Returns the first key that could not be written, and the cause.
     pub async fn preload(
         mut self,
-        mut chance: SeededRng,
+        mut generator: OperationGenerator,
         written: impl Fn(),
     ) -> Result<(), (String, RequestError)> {
         self.options.timeout = self.options.timeout.max(Some(PRELOAD_TIMEOUT));
-        self.options_of_first_read.timeout = self.options.timeout;
-        for key in chance.own_keys(&self.load) {
-            let mut tries = 1;
-            while let Err(error) =
-                self.perform(chance.write(key, &self.load), Due::Whenever, None).await
+        self.first_read_options.timeout = self.options.timeout;
+        for key in generator.own_keys(&self.load) {
+            let mut attempts = 1;
+            while let Err(error) = self
+                .perform(generator.write(key, &self.load), ScheduledStart::Immediate, None)
+                .await
             {
-                if tries == PRELOAD_TRIES {
+                if attempts == PRELOAD_ATTEMPTS {
                     let name = String::from_utf8_lossy(&self.key_name(key)).into_owned();
                     return Err((name, error));
                 }
-                tries += 1;
+                attempts += 1;
                 sleep(PRELOAD_PAUSE).await;
             }
             written();
@@ -103,227 +117,265 @@ impl Worker {
         Ok(())
     }
 
-    /// One operation, and what is learned from it. It enters the figures if it `counts`, as one that began so long after the
-    /// beginning of the measured time.
+    /// Performs one operation. If `measured_at` is set, records it in the statistics at that offset
+    /// into the measurement.
     ///
     /// # Errors
-    /// Why it failed; that is measured already.
+    /// Returns the request's error, which is already recorded.
     pub async fn perform(
         &mut self,
-        operation: Operation,
-        due: Due,
-        counts: Option<Duration>,
+        operation: LoadOperation,
+        scheduled: ScheduledStart,
+        measured_at: Option<Duration>,
     ) -> Result<(), RequestError> {
-        if let (Some(_), Due::At(intended)) = (counts, due) {
-            self.load.measure.borrow_mut().sent(intended.elapsed());
+        if let (Some(_), ScheduledStart::At(intended)) = (measured_at, scheduled) {
+            self.load.measure.borrow_mut().record_slip(intended.elapsed());
         }
-        let Operation { session, deed } = operation;
-        match deed {
-            Deed::Read(key, via) => self.read(session, key, via, due, counts).await.map(drop),
-            Deed::Update(key, value) => {
-                let turn = self.load.known.borrow_mut()[key as usize].begin();
-                let write = Write { session, key, value, replaces: Replaces::KnownContexts, turn };
-                self.write(write, due, counts).await
+        let LoadOperation { session, action } = operation;
+        match action {
+            LoadAction::Read(key, via) => {
+                self.read(session, key, via, scheduled, measured_at).await.map(drop)
+            }
+            LoadAction::Update(key, value) => {
+                let ticket = self.load.contexts.borrow_mut()[key as usize].begin();
+                let write = LoadWrite {
+                    session,
+                    key,
+                    value,
+                    replaces: WriteContext::KnownContexts,
+                    ticket,
+                };
+                self.write(write, scheduled, measured_at).await
             }
             // Boxed to keep this future small for gets and puts.
-            Deed::Typed(request) => {
-                Box::pin(self.send((session, request), None, due, counts)).await
+            LoadAction::Typed(request) => {
+                Box::pin(self.send((session, request), None, scheduled, measured_at)).await
             }
-            Deed::Insert(value) => self.insert(value, due, counts).await,
-            Deed::ReadModifyWrite(key, via, value) => {
-                self.read_modify_write(Rewrite { session, key, via, value }, due, counts).await
+            LoadAction::Insert(value) => self.insert(value, scheduled, measured_at).await,
+            LoadAction::ReadModifyWrite(key, via, value) => {
+                self.read_modify_write(
+                    ReadModifyWriteOp { session, key, via, value },
+                    scheduled,
+                    measured_at,
+                )
+                .await
             }
         }
     }
 
-    /// A read, which is judged. Returns the context that came back.
+    /// Reads a key and checks the result for staleness. Returns the context.
     pub async fn read(
         &mut self,
         session: u32,
         key: u32,
         via: Option<NodeId>,
-        due: Due,
-        counts: Option<Duration>,
-    ) -> Result<Option<Token>, RequestError> {
-        self.load.history.borrow().snapshot(key, &mut self.must_show);
-        self.load.sessions.borrow()[session as usize].expect(key, &mut self.expected);
-        let began = Instant::now();
-        let (op, answer) = self.get(session, key, via).await;
-        let took = began.elapsed();
-        let judged = answer.as_ref().ok().and_then(|reply| self.judge(session, key, began, reply));
-        if let Some(began) = counts {
+        scheduled: ScheduledStart,
+        measured_at: Option<Duration>,
+    ) -> Result<Option<SourcedContext>, RequestError> {
+        self.load.history.borrow().snapshot(key, &mut self.required_writes);
+        self.load.sessions.borrow()[session as usize].snapshot(key, &mut self.expected);
+        let started_at = Instant::now();
+        let (op, response) = self.get(session, key, via).await;
+        let elapsed = started_at.elapsed();
+        let check = response
+            .as_ref()
+            .ok()
+            .and_then(|reply| self.check_read(session, key, started_at, reply));
+        if let Some(started_at) = measured_at {
             let mut measure = self.load.measure.borrow_mut();
-            match &answer {
+            match &response {
                 Ok(reply) => {
-                    let latency = due.latency(took);
-                    measure.reads.succeeded(latency, took);
-                    let row = measure.time_line.at(began);
+                    let latency = scheduled.latency(elapsed);
+                    measure.reads.succeeded(latency, elapsed);
+                    let row = measure.time_line.at(started_at);
                     row.reads.succeeded(latency);
-                    row.judge(judged.as_ref().map(|judged| judged.verdict));
-                    measure.read(reply, judged);
+                    row.record_verdict(check.as_ref().map(|check| check.verdict));
+                    measure.record_read(reply, check);
                 }
                 Err(error) => {
                     measure.reads.failed(error);
-                    measure.time_line.at(began).reads.failed();
+                    measure.time_line.at(started_at).reads.failed();
                 }
             }
         }
-        answer.map(|reply| {
+        response.map(|reply| {
             let revision = revision(&reply.receipt);
-            reply.context.map(|token| Token { token, from: op, revision })
+            reply.context.map(|token| SourcedContext { token, from: op, revision })
         })
     }
 
-    /// What an answer is worth, to everybody and to its session, which remembers it. `None` if it had no context.
-    fn judge(&self, session: u32, key: u32, began: Instant, reply: &GetReply) -> Option<Judged> {
-        let seen = known_to(reply)?;
-        let values = shown_by(reply);
-        self.load.sessions.borrow_mut()[session as usize].read(key, &seen, values.into_iter());
-        let (verdict, sent) = (self.must_show.judge(&seen), began - self.load.zero);
-        Some(Judged {
+    /// Checks a read for staleness and session guarantees, and records it in its session. Returns
+    /// `None` if it has no context.
+    fn check_read(
+        &self,
+        session: u32,
+        key: u32,
+        started_at: Instant,
+        reply: &GetReply,
+    ) -> Option<ReadCheck> {
+        let context = reply_context(reply)?;
+        let values = returned_dots(reply);
+        self.load.sessions.borrow_mut()[session as usize].read(key, &context, values.into_iter());
+        let (verdict, sent) = (self.required_writes.check(&context), started_at - self.load.zero);
+        Some(ReadCheck {
             key,
             verdict,
-            since_newest_ack: self.must_show.since_newest_ack(sent),
+            since_newest_ack: self.required_writes.since_newest_ack(sent),
             missed: match verdict {
-                Verdict::Stale(_) => self.must_show.missed(&seen, sent),
-                Verdict::Fresh | Verdict::Unwritten => Vec::new(),
+                ReadVerdict::Stale(_) => self.required_writes.missed(&context, sent),
+                ReadVerdict::Fresh | ReadVerdict::Unwritten => Vec::new(),
             },
-            kept: self.expected.judge(&seen),
+            session_check: self.expected.check(&context),
         })
     }
 
-    /// A write, which becomes part of the history if it is acknowledged.
+    /// Writes a key and adds the write to the history if it is acknowledged.
     pub async fn write(
         &mut self,
-        write: Write,
-        due: Due,
-        counts: Option<Duration>,
+        write: LoadWrite,
+        scheduled: ScheduledStart,
+        measured_at: Option<Duration>,
     ) -> Result<(), RequestError> {
-        let Write { session, key, value, replaces, turn } = write;
-        self.load.sessions.borrow()[session as usize].expect(key, &mut self.expected);
-        let answer = self.put(session, key, value, replaces).await;
-        let kept = match &answer {
-            Ok(put) => Some(self.acknowledged(session, key, turn, put)),
+        let LoadWrite { session, key, value, replaces, ticket } = write;
+        self.load.sessions.borrow()[session as usize].snapshot(key, &mut self.expected);
+        let response = self.put(session, key, value, replaces).await;
+        let session_check = match &response {
+            Ok(put) => Some(self.acknowledged(session, key, ticket, put)),
             Err(failed) => {
-                self.load.known.borrow_mut()[key as usize].failed(&failed.effect());
+                self.load.contexts.borrow_mut()[key as usize].failed(&failed.effect());
                 None
             }
         };
-        if let Some(began) = counts {
+        if let Some(started_at) = measured_at {
             let mut measure = self.load.measure.borrow_mut();
-            match &answer {
+            match &response {
                 Ok(put) => {
-                    if let Some(kept) = kept.filter(|_| turn.began_alone()) {
-                        measure.monotonic_writes.add(kept.own_write);
-                        measure.writes_follow_reads.add(kept.shown_before);
+                    if let Some(session_check) = session_check.filter(|_| ticket.started_alone()) {
+                        measure.monotonic_writes.add(session_check.own_write);
+                        measure.writes_follow_reads.add(session_check.earlier_reads);
                     }
-                    let latency = due.latency(put.took);
-                    measure.writes.succeeded(latency, put.took);
-                    measure.time_line.at(began).writes.succeeded(latency);
+                    let latency = scheduled.latency(put.elapsed);
+                    measure.writes.succeeded(latency, put.elapsed);
+                    measure.time_line.at(started_at).writes.succeeded(latency);
                     measure.context_reads += u64::from(put.read_first);
-                    measure.conflicts.wrote(&put.reply.receipt);
+                    measure.conflicts.record_write(&put.reply.receipt);
                 }
                 Err(failed) if is_conflict(failed.error()) => {
                     measure.conflicts.conditions_not_met += 1;
                 }
                 Err(failed) => {
-                    measure.context_reads += u64::from(matches!(failed, NotWritten::Unread(_)));
+                    measure.context_reads +=
+                        u64::from(matches!(failed, PutFailure::ContextRead(_)));
                     measure.write_failed(failed.error(), &failed.effect());
-                    measure.time_line.at(began).writes.failed();
+                    measure.time_line.at(started_at).writes.failed();
                 }
             }
         }
-        answer.map(drop).map_err(NotWritten::into_error)
+        response.map(drop).map_err(PutFailure::into_error)
     }
 
-    /// A read as the run wants it: through an owner, or through whichever member the dice show.
+    /// Sends a get through `via`, or through an owner if `via` is `None` or unreachable.
     async fn get(
         &mut self,
         session: u32,
         key: u32,
         via: Option<NodeId>,
     ) -> (Op, Result<GetReply, RequestError>) {
-        let (client, name) = (self.load.client(session), self.name.of(key));
-        let op = self.load.begin(session, name, What::Get, None, |levels| levels.read);
+        let (client, name) = (self.load.client(session), self.name.get(key));
+        let op = self.load.begin(session, name, RegisterOperation::Get, None, |levels| levels.read);
         self.options.via = via;
-        let answer = client.get(name, &self.options).await;
+        let response = client.get(name, &self.options).await;
         self.options.via = None;
-        let answer = match (answer, via) {
+        let response = match (response, via) {
             (Err(RequestError::Unreachable { .. }), Some(_)) => {
                 client.get(name, &self.options).await
             }
-            (answer, _) => answer,
+            (response, _) => response,
         };
-        self.load.recorded(|to, _| to.read(op, &answer));
-        (op, answer)
+        self.load.recorded(|writer, _| writer.end_read(op, &response));
+        (op, response)
     }
 
-    /// One write: learn what must be replaced, and send.
+    /// Obtains the context for a put and sends it.
     async fn put(
         &mut self,
         session: u32,
         key: u32,
         mut value: Bytes,
-        replaces: Replaces,
-    ) -> Result<Put, NotWritten> {
+        replaces: WriteContext,
+    ) -> Result<AcknowledgedPut, PutFailure> {
         let (context, read_first) = match replaces {
-            Replaces::KnownContexts => {
-                self.context(session, key).await.map_err(NotWritten::Unread)?
+            WriteContext::KnownContexts => {
+                self.context(session, key).await.map_err(PutFailure::ContextRead)?
             }
-            Replaces::Read(context) => (context, false),
+            WriteContext::Read(context) => (context, false),
         };
-        let (client, name) = (self.load.client(session), self.name.of(key));
+        let (client, name) = (self.load.client(session), self.name.get(key));
         let seen = context.as_ref().map(|context| context.from);
-        let op = self.load.begin(session, name, What::Put, seen, |levels| levels.write);
+        let op =
+            self.load.begin(session, name, RegisterOperation::Put, seen, |levels| levels.write);
         if self.load.record.is_some() {
-            value = Written::by(op, &value).into();
+            value = ValueCodec::encode(op, &value).into();
         }
         let revision = context.as_ref().and_then(|context| context.revision);
-        self.options.only_if = revision.map_or(Condition::None, Condition::Revision);
+        self.options.only_if = revision.map_or(ChangeCondition::None, ChangeCondition::Revision);
         let context = context.map(|context| context.token);
-        let began = Instant::now();
-        let answer = client.put(name, value, context.as_ref(), &self.options).await;
-        self.load.recorded(|to, quorum| to.wrote(op, &answer, quorum));
-        match answer {
-            Ok(reply) => Ok(Put { op, reply, took: began.elapsed(), read_first }),
-            Err(error) => Err(NotWritten::Unacknowledged(error)),
+        let started_at = Instant::now();
+        let response = client.put(name, value, context.as_ref(), &self.options).await;
+        self.load.recorded(|writer, quorum| writer.end_write(op, &response, quorum));
+        match response {
+            Ok(reply) => {
+                Ok(AcknowledgedPut { op, reply, elapsed: started_at.elapsed(), read_first })
+            }
+            Err(error) => Err(PutFailure::Unacknowledged(error)),
         }
     }
 
-    /// A write has become part of the history. Says whether it comes after what its session had written and seen.
-    fn acknowledged(&self, session: u32, key: u32, turn: Turn, put: &Put) -> Kept {
+    /// Records an acknowledged write. Returns whether it supersedes what its session had written
+    /// and read.
+    fn acknowledged(
+        &self,
+        session: u32,
+        key: u32,
+        ticket: PutTicket,
+        put: &AcknowledgedPut,
+    ) -> SessionCheck {
         let reply = &put.reply;
-        let (dot, covered) = written(reply); // a token that we cannot read replaces nothing
+        let (dot, covered) = write_dot_and_context(reply); // an undecodable token covers nothing
         self.load.sessions.borrow_mut()[session as usize].acked(key, dot.clone());
         let now = self.load.zero.elapsed();
         self.load.history.borrow_mut().ack(key, dot, &covered, now);
-        let mut known = self.load.known.borrow_mut();
-        let token = Token { token: reply.context.clone(), from: put.op, revision: None };
-        known[key as usize].acknowledged(turn, token);
-        self.expected.judge(&covered)
+        let mut known = self.load.contexts.borrow_mut();
+        let token = SourcedContext { token: reply.context.clone(), from: put.op, revision: None };
+        known[key as usize].acknowledged(ticket, token);
+        self.expected.check(&covered)
     }
 
-    /// What the next put of the key shall replace, and whether it took a read to know it. See the head of this file.
+    /// Returns the context for the next put of a key, and whether a read was needed. See
+    /// `contexts.rs`.
     async fn context(
         &mut self,
         session: u32,
         key: u32,
-    ) -> Result<(Option<Token>, bool), RequestError> {
+    ) -> Result<(Option<SourcedContext>, bool), RequestError> {
         if self.load.bucket.is_strong {
             return Ok((None, false));
         }
-        let token = match (&self.load.known.borrow()[key as usize], self.load.run.shared_keys) {
-            (_, true) => None, // what others have written since is not in it
+        let token = match (&self.load.contexts.borrow()[key as usize], self.load.run.shared_keys) {
+            (_, true) => None, // it would not cover other workers' writes
             (known, false) if known.certain => return Ok((known.token.clone(), false)),
             (known, false) => known.token.clone(),
         };
-        let (client, name) = (self.load.client(session), self.name.of(key));
-        let from = self.load.begin(session, name, What::Get, None, |levels| levels.first_read);
-        let answer = client.get(name, &self.options_of_first_read).await;
-        self.load.recorded(|to, _| to.read(from, &answer));
-        let read =
-            |reply: GetReply| reply.context.map(|token| Token { token, from, revision: None });
-        let context = match (answer, token) {
+        let (client, name) = (self.load.client(session), self.name.get(key));
+        let from = self
+            .load
+            .begin(session, name, RegisterOperation::Get, None, |levels| levels.first_read);
+        let response = client.get(name, &self.first_read_options).await;
+        self.load.recorded(|writer, _| writer.end_read(from, &response));
+        let read = |reply: GetReply| {
+            reply.context.map(|token| SourcedContext { token, from, revision: None })
+        };
+        let context = match (response, token) {
             (Ok(reply), None) => read(reply),
             (Ok(reply), Some(own)) if covers(reply.context.as_ref(), &own.token) => read(reply),
             (_, Some(own)) => Some(own),
@@ -333,96 +385,96 @@ impl Worker {
     }
 }
 
-/// A write that is about to be done.
-pub(crate) struct Write {
+/// A write that has not been sent yet.
+pub(crate) struct LoadWrite {
     pub session: u32,
     pub key: u32,
     pub value: Bytes,
-    pub replaces: Replaces,
-    pub turn: Turn,
+    pub replaces: WriteContext,
+    pub ticket: PutTicket,
 }
 
-/// What a write replaces.
-pub(crate) enum Replaces {
-    /// What its writer knows to be there; it reads first if it does not know.
+/// The source of a write's context.
+pub(crate) enum WriteContext {
+    /// The writer's own context for the key, or a read if it has none.
     KnownContexts,
-    /// What was read, or nothing.
-    Read(Option<Token>),
+    /// The context of a preceding read, if any.
+    Read(Option<SourcedContext>),
 }
 
 /// A put that was acknowledged.
-struct Put {
+struct AcknowledgedPut {
     /// Its number in the history; 0 in runs that are not recorded.
     op: Op,
     reply: WriteReply,
-    took: Duration,
+    elapsed: Duration,
     read_first: bool,
 }
 
-/// A put that was not.
-enum NotWritten {
+/// The failure of a put.
+enum PutFailure {
     /// Its context could not be read; nothing was sent.
-    Unread(RequestError),
-    /// It was sent, and the error says what is known of it.
+    ContextRead(RequestError),
+    /// The put was sent. The error gives its effect.
     Unacknowledged(RequestError),
 }
 
-impl NotWritten {
+impl PutFailure {
     fn error(&self) -> &RequestError {
         match self {
-            NotWritten::Unread(error) | NotWritten::Unacknowledged(error) => error,
+            PutFailure::ContextRead(error) | PutFailure::Unacknowledged(error) => error,
         }
     }
 
     fn into_error(self) -> RequestError {
         match self {
-            NotWritten::Unread(error) | NotWritten::Unacknowledged(error) => error,
+            PutFailure::ContextRead(error) | PutFailure::Unacknowledged(error) => error,
         }
     }
 
-    /// What it has left behind.
-    fn effect(&self) -> Effect {
+    /// Returns the effect of the put.
+    fn effect(&self) -> WriteEffect {
         match self {
-            NotWritten::Unread(_) => Effect::NotApplied,
-            NotWritten::Unacknowledged(error) => error.effect(),
+            PutFailure::ContextRead(_) => WriteEffect::NotApplied,
+            PutFailure::Unacknowledged(error) => error.effect(),
         }
     }
 }
 
-/// Whether what was read covers what a writer had written.
+/// Returns true if the context that was read covers the writer's own context.
 pub(crate) fn covers(read: Option<&ContextToken>, own: &ContextToken) -> bool {
     let peek = |token: &ContextToken| token.peek().ok();
-    let read: Option<Context> = read.and_then(peek);
+    let read: Option<CausalContext> = read.and_then(peek);
     read.zip(peek(own)).is_some_and(|(read, own)| read.covers(&own))
 }
 
-/// How long a worker rests after an error: as long as the cluster asked for, and long enough that errors which come at
-/// once do not become the load.
+/// Returns the backoff after an error: the delay that the cluster requested, but at least enough
+/// that immediate errors do not dominate the load.
 fn pause(error: &RequestError) -> Duration {
-    let asked = match error {
+    let retry_after = match error {
         RequestError::Failed(failure) => Duration::from_millis(failure.retry_after_ms.into()),
-        RequestError::HeldBack => PAUSE_HELD_BACK,
+        RequestError::Throttled => PAUSE_THROTTLED,
         RequestError::Quorum(_)
         | RequestError::Limit(_)
         | RequestError::OtherKind(_)
-        | RequestError::Unsteady
+        | RequestError::SnapshotConflict
         | RequestError::Session(_)
         | RequestError::Bucket(_)
         | RequestError::NoSuchNode { .. }
         | RequestError::Unreachable { .. }
         | RequestError::TimedOut { .. }
         | RequestError::Lost { .. }
-        | RequestError::Nonsense { .. } => Duration::ZERO,
+        | RequestError::InvalidReply { .. } => Duration::ZERO,
     };
-    asked.clamp(PAUSE_MIN, PAUSE_MAX)
+    retry_after.clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
-/// As long as a node asks for that refuses.
-const PAUSE_HELD_BACK: Duration = Duration::from_millis(100);
+/// The backoff after client-side throttling. It equals the delay that an overloaded node requests.
+const PAUSE_THROTTLED: Duration = Duration::from_millis(100);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The preload is not measured and may take its time.
+/// The preload is not measured, so it can use a longer timeout.
 const PRELOAD_TIMEOUT: Duration = Duration::from_secs(5);
-const PRELOAD_TRIES: u32 = 3;
+const PRELOAD_ATTEMPTS: u32 = 3;
 const PRELOAD_PAUSE: Duration = Duration::from_millis(200);

@@ -1,25 +1,26 @@
-//! The workloads of YCSB by name, so that figures can be laid beside those of others.
+//! Named workloads, including those of YCSB, for results that are comparable with other stores.
 //!
-//! YCSB (B. Cooper et al.: Benchmarking cloud serving systems with YCSB, SoCC 2010) has six core workloads:
+//! YCSB (B. Cooper et al.: Benchmarking cloud serving systems with YCSB, SoCC 2010) has six core
+//! workloads:
 //!
 //! ```text
-//!       reads  updates  inserts  read-modify-writes  keys       like
+//!       reads  updates  inserts  read-modify-writes  keys       example
 //!   A   50 %   50 %                                  scrambled  a session store
-//!   B   95 %    5 %                                  scrambled  tags of photos
-//!   C  100 %                                         scrambled  a cache of profiles
-//!   D   95 %             5 %                         latest     what friends have said
-//!   E          95 % scans and 5 % inserts                       threads of a conversation: not offered
-//!   F   50 %                      50 %               scrambled  records of users
+//!   B   95 %    5 %                                  scrambled  photo tags
+//!   C  100 %                                         scrambled  a profile cache
+//!   D   95 %             5 %                         latest     status updates
+//!   E          95 % scans and 5 % inserts                       conversations (not supported)
+//!   F   50 %                      50 %               scrambled  user records
 //! ```
 //!
-//! **One difference.** A record there has ten fields of 100 bytes, and an update writes one of them. A value here is one piece,
-//! so an update writes all 1000 bytes.
+//! **One difference.** A YCSB record has ten fields of 100 bytes, and an update writes one of them.
+//! Here a value has no fields, so an update writes all 1000 bytes.
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Distribution, Requests, Run};
+use crate::{Distribution, Requests, RunSettings};
 
 /// A named workload: a core workload of YCSB, or one for a specific kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +32,7 @@ pub enum Workload {
     B,
     /// Only reads.
     C,
-    /// Reads of what was inserted last.
+    /// Mostly reads of recently inserted keys.
     D,
     /// Half reads, half read-modify-writes.
     F,
@@ -45,17 +46,18 @@ pub enum Workload {
     Transfers,
 }
 
-/// A name that is no workload of ours.
+/// An unsupported workload name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoWorkload {
+pub enum WorkloadParseError {
     /// Workload E.
     #[error(
-        "workload e reads ranges of neighbouring keys, and here keys have no neighbours: their places on the ring are hashes; use d, which inserts as much, or b, which reads as much"
+        "workload e is not supported because it needs range scans, and keys are hashed onto \
+             the ring; use d for the same insert ratio or b for the same read ratio"
     )]
     Scans,
-    /// Anything else.
+    /// Any other unknown name.
     #[error(
-        "no workload {0:?}: there are a, b, c, d and f of YCSB, counter, set, mget and transfers"
+        "unknown workload {0:?}; expected a, b, c, d or f (YCSB), counter, set, mget or transfers"
     )]
     Unknown(String),
 }
@@ -63,8 +65,8 @@ pub enum NoWorkload {
 impl Workload {
     const YCSB: [Workload; 5] = [Workload::A, Workload::B, Workload::C, Workload::D, Workload::F];
 
-    /// Lets the run be this workload: what is done how often, to which keys, and how large values are.
-    pub fn set(self, run: &mut Run) {
+    /// Applies this workload's operation mix, key distribution and value size to the settings.
+    pub fn apply(self, run: &mut RunSettings) {
         (run.read_ratio, run.insert_ratio, run.rmw_ratio) = match self {
             Workload::A => (0.5, 0.0, 0.0),
             Workload::B => (0.95, 0.0, 0.0),
@@ -93,8 +95,8 @@ impl Workload {
         (run.value_bytes, run.value_bytes_max) = (RECORD_BYTES, None);
     }
 
-    /// Which workload a run is, whoever has set it so.
-    pub fn of(run: &Run) -> Option<Workload> {
+    /// Returns the workload that the settings match, if any.
+    pub fn detect(run: &RunSettings) -> Option<Workload> {
         match run.requests {
             Requests::GetPut => {}
             Requests::Increment => return Some(Workload::Counter),
@@ -102,36 +104,36 @@ impl Workload {
             Requests::MultiGet => return Some(Workload::Mget),
             Requests::Transfers { .. } => return Some(Workload::Transfers),
         }
-        let load = |run: &Run| {
+        let load = |run: &RunSettings| {
             let mix = (run.read_ratio, run.insert_ratio, run.rmw_ratio);
             (mix, run.distribution, run.value_bytes, run.value_bytes_max)
         };
         Workload::YCSB.into_iter().find(|workload| {
             let mut same = run.clone();
-            workload.set(&mut same);
+            workload.apply(&mut same);
             load(&same) == load(run)
         })
     }
 }
 
 impl FromStr for Workload {
-    type Err = NoWorkload;
+    type Err = WorkloadParseError;
 
-    /// `a` or `ycsb-a`, in small letters or capitals.
-    fn from_str(name: &str) -> Result<Workload, NoWorkload> {
+    /// Parses a name such as `a` or `ycsb-a`, ignoring case.
+    fn from_str(name: &str) -> Result<Workload, WorkloadParseError> {
         let lower = name.to_ascii_lowercase();
         match lower.strip_prefix("ycsb-").unwrap_or(&lower) {
             "a" => Ok(Workload::A),
             "b" => Ok(Workload::B),
             "c" => Ok(Workload::C),
             "d" => Ok(Workload::D),
-            "e" => Err(NoWorkload::Scans),
+            "e" => Err(WorkloadParseError::Scans),
             "f" => Ok(Workload::F),
             "counter" => Ok(Workload::Counter),
             "set" => Ok(Workload::Set),
             "mget" => Ok(Workload::Mget),
             "transfers" => Ok(Workload::Transfers),
-            _ => Err(NoWorkload::Unknown(name.into())),
+            _ => Err(WorkloadParseError::Unknown(name.into())),
         }
     }
 }
@@ -143,21 +145,21 @@ const RECORD_BYTES: usize = 1000;
 mod tests {
     use super::*;
 
-    /// Each name sets a run that can be, and the run knows its name until something of it is changed.
+    /// Each workload gives valid settings, and is detected until one of them is changed.
     #[test]
-    fn a_run_knows_which_workload_it_is() {
-        assert_eq!(Workload::of(&Run::default()), None);
+    fn workload_is_detected_from_its_settings() {
+        assert_eq!(Workload::detect(&RunSettings::default()), None);
         for (name, workload) in ["a", "B", "ycsb-c", "YCSB-D", "f"].into_iter().zip(Workload::YCSB)
         {
             assert_eq!(name.parse(), Ok(workload));
-            let mut run = Run::default();
-            workload.set(&mut run);
+            let mut run = RunSettings::default();
+            workload.apply(&mut run);
             run.check().unwrap();
-            assert_eq!(Workload::of(&run), Some(workload));
+            assert_eq!(Workload::detect(&run), Some(workload));
             run.distribution = Distribution::Uniform;
-            assert_eq!(Workload::of(&run), None);
+            assert_eq!(Workload::detect(&run), None);
         }
-        assert_eq!("e".parse::<Workload>(), Err(NoWorkload::Scans));
-        assert_eq!("g".parse::<Workload>(), Err(NoWorkload::Unknown("g".into())));
+        assert_eq!("e".parse::<Workload>(), Err(WorkloadParseError::Scans));
+        assert_eq!("g".parse::<Workload>(), Err(WorkloadParseError::Unknown("g".into())));
     }
 }

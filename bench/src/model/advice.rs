@@ -1,127 +1,133 @@
-//! Which r and w to choose: the cheapest that meets all wishes, found by trying every one.
+//! Recommends R and W: the cheapest setting that meets all targets, found by exhaustive search.
 //!
-//! There are n² of them, nine as a rule, and a try costs milliseconds; so nothing is guessed (the advice of the model's
-//! authors: "Using probabilistically bounded staleness", SIGMOD 2013).
+//! There are n² settings, usually nine, and simulating one takes milliseconds. The model's authors
+//! recommend this approach ("Using probabilistically bounded staleness", SIGMOD 2013).
 //!
-//! **Cheap** is what costs the nodes little work: a write goes to all owners whatever w is, a read asks r of them. So fewer r is
-//! cheaper, and of equal r fewer w, which costs nothing but waiting.
+//! **Cost** is the work for the nodes. A write goes to all owners regardless of w, while a read
+//! queries r of them. So a lower r is cheaper, and for equal r a lower w, which affects only
+//! latency.
 
 use rand::Rng;
 
-use super::{Asks, Setting, World, expect, usual_patience};
+use super::{LatencyModel, QuorumSetting, ReadStrategy, default_hedge_delay, predict};
 
-/// What is asked of a setting.
+/// The targets that a setting must meet.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Wishes {
-    /// This share of reads shows a write, 0 to 1, ...
+pub struct TuningTargets {
+    /// The fraction of reads, 0 to 1, that must return a write after `within_ms`.
     pub fresh: f64,
-    /// ... if they are sent so long after its acknowledgement.
+    /// The delay from a write's acknowledgment to the read.
     pub within_ms: f64,
-    /// 99 % of reads take no longer.
+    /// The maximum p99 read latency.
     pub read_p99_ms: f64,
-    /// 99 % of writes take no longer.
+    /// The maximum p99 write latency.
     pub write_p99_ms: f64,
-    /// Whichever so many nodes fail: keys can be read and written, and no acknowledged write is lost.
+    /// The number of arbitrary node failures to tolerate without losing availability or
+    /// acknowledged writes.
     pub survive: u8,
 }
 
-/// One of the wishes.
+/// One of the targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
-    /// [`Wishes::fresh`] within [`Wishes::within_ms`].
+pub enum TuningTarget {
+    /// [`TuningTargets::fresh`] within [`TuningTargets::within_ms`].
     Fresh,
-    /// [`Wishes::read_p99_ms`].
+    /// [`TuningTargets::read_p99_ms`].
     ReadP99,
-    /// [`Wishes::write_p99_ms`].
+    /// [`TuningTargets::write_p99_ms`].
     WriteP99,
-    /// [`Wishes::survive`].
+    /// [`TuningTargets::survive`].
     Survive,
 }
 
-/// A setting, and what it would do.
+/// A setting and its predicted behavior.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Candidate {
+pub struct QuorumCandidate {
     /// Answers that a read waits for.
     pub r: u8,
     /// Acknowledgements that a write waits for.
     pub w: u8,
-    /// The share of fresh reads after [`Wishes::within_ms`].
+    /// The fraction of fresh reads after [`TuningTargets::within_ms`].
     pub fresh: f64,
-    /// After how many milliseconds the wished share is fresh.
+    /// The delay in milliseconds at which the target fraction of reads is fresh.
     pub fresh_after_ms: f64,
-    /// Of reads, in milliseconds.
+    /// The p99 read latency in milliseconds.
     pub read_p99_ms: f64,
-    /// Of writes, in milliseconds.
+    /// The p99 write latency in milliseconds.
     pub write_p99_ms: f64,
-    /// Nodes that may fail, whichever they are.
+    /// The number of arbitrary node failures that it tolerates.
     pub may_fail: u8,
-    /// The wishes that it does not meet.
-    pub unmet: Vec<Wish>,
+    /// The targets that it misses.
+    pub unmet: Vec<TuningTarget>,
 }
 
-/// Trials for each setting: of 99.9 % fresh reads the stale ones are known to a seventh, give or take.
+/// Trials per setting. At 99.9 % freshness, the stale fraction has a relative error of about one
+/// seventh.
 const TRIALS: u64 = 200_000;
 
-/// Every setting that is possible, the cheapest first. `may_fail` says how many nodes may fail with r and w, or `None` if there is no
-/// such setting.
+/// Returns all valid settings, cheapest first. `may_fail` returns the number of node failures that
+/// r and w tolerate, or `None` if the setting is invalid.
 pub fn candidates(
-    world: &impl World,
-    wishes: &Wishes,
+    model: &impl LatencyModel,
+    targets: &TuningTargets,
     may_fail: impl Fn(u8, u8) -> Option<u8>,
-    dice: &mut impl Rng,
-) -> Vec<Candidate> {
-    let n = u8::try_from(world.replicas()).expect("at most sixteen");
-    let asks = Asks::Hedged(usual_patience(world, dice));
+    rng: &mut impl Rng,
+) -> Vec<QuorumCandidate> {
+    let n = u8::try_from(model.replicas()).expect("at most sixteen");
+    let strategy = ReadStrategy::Hedged(default_hedge_delay(model, rng));
     let all = (1..=n).flat_map(|r| (1..=n).map(move |w| (r, w)));
-    let possible: Vec<(Setting, u8)> =
-        all.filter_map(|(r, w)| Some((Setting { r, w, asks }, may_fail(r, w)?))).collect();
-    let settings: Vec<Setting> = possible.iter().map(|(setting, _)| *setting).collect();
-    let expected = expect(world, &settings, TRIALS, dice);
-    let candidate = |((setting, may_fail), expected): (&(Setting, u8), &super::Expected)| {
-        let mut candidate = Candidate {
-            r: setting.r,
-            w: setting.w,
-            fresh: expected.fresh.share_up_to(wishes.within_ms),
-            fresh_after_ms: expected.fresh.quantile(wishes.fresh),
-            read_p99_ms: expected.read.quantile(0.99),
-            write_p99_ms: expected.write.quantile(0.99),
-            may_fail: *may_fail,
-            unmet: Vec::new(),
+    let possible: Vec<(QuorumSetting, u8)> = all
+        .filter_map(|(r, w)| Some((QuorumSetting { r, w, strategy }, may_fail(r, w)?)))
+        .collect();
+    let settings: Vec<QuorumSetting> = possible.iter().map(|(setting, _)| *setting).collect();
+    let expected = predict(model, &settings, TRIALS, rng);
+    let candidate =
+        |((setting, may_fail), expected): (&(QuorumSetting, u8), &super::ModelPrediction)| {
+            let mut candidate = QuorumCandidate {
+                r: setting.r,
+                w: setting.w,
+                fresh: expected.fresh.share_up_to(targets.within_ms),
+                fresh_after_ms: expected.fresh.quantile(targets.fresh),
+                read_p99_ms: expected.read.quantile(0.99),
+                write_p99_ms: expected.write.quantile(0.99),
+                may_fail: *may_fail,
+                unmet: Vec::new(),
+            };
+            candidate.unmet = targets.unmet_by(&candidate);
+            candidate
         };
-        candidate.unmet = wishes.unmet_by(&candidate);
-        candidate
-    };
     possible.iter().zip(&expected).map(candidate).collect()
 }
 
-impl Wishes {
-    fn unmet_by(&self, candidate: &Candidate) -> Vec<Wish> {
+impl TuningTargets {
+    fn unmet_by(&self, candidate: &QuorumCandidate) -> Vec<TuningTarget> {
         let met = [
-            (Wish::Fresh, candidate.fresh >= self.fresh),
-            (Wish::ReadP99, candidate.read_p99_ms <= self.read_p99_ms),
-            (Wish::WriteP99, candidate.write_p99_ms <= self.write_p99_ms),
-            (Wish::Survive, candidate.may_fail >= self.survive),
+            (TuningTarget::Fresh, candidate.fresh >= self.fresh),
+            (TuningTarget::ReadP99, candidate.read_p99_ms <= self.read_p99_ms),
+            (TuningTarget::WriteP99, candidate.write_p99_ms <= self.write_p99_ms),
+            (TuningTarget::Survive, candidate.may_fail >= self.survive),
         ];
-        met.into_iter().filter(|(_, met)| !met).map(|(wish, _)| wish).collect()
+        met.into_iter().filter(|(_, met)| !met).map(|(target, _)| target).collect()
     }
 }
 
-/// What one could do without: for each wish that alone stands in the way of some setting, the setting for which it would have to
-/// give way least.
-pub fn loosened(candidates: &[Candidate]) -> Vec<(Wish, &Candidate)> {
-    let gives_way = |wish: Wish| {
-        let alone = candidates.iter().filter(move |candidate| candidate.unmet == [wish]);
+/// For each target that is the only one missed by some setting, returns the setting that misses it
+/// by the least.
+pub fn relaxations(candidates: &[QuorumCandidate]) -> Vec<(TuningTarget, &QuorumCandidate)> {
+    let closest_candidate = |target: TuningTarget| {
+        let alone = candidates.iter().filter(move |candidate| candidate.unmet == [target]);
         let least = alone.min_by(|one, other| {
-            let by = |candidate: &Candidate| match wish {
-                Wish::Fresh => candidate.fresh_after_ms,
-                Wish::ReadP99 => candidate.read_p99_ms,
-                Wish::WriteP99 => candidate.write_p99_ms,
-                Wish::Survive => -f64::from(candidate.may_fail),
+            let distance = |candidate: &QuorumCandidate| match target {
+                TuningTarget::Fresh => candidate.fresh_after_ms,
+                TuningTarget::ReadP99 => candidate.read_p99_ms,
+                TuningTarget::WriteP99 => candidate.write_p99_ms,
+                TuningTarget::Survive => -f64::from(candidate.may_fail),
             };
-            by(one).total_cmp(&by(other))
+            distance(one).total_cmp(&distance(other))
         });
-        least.map(|candidate| (wish, candidate))
+        least.map(|candidate| (target, candidate))
     };
-    let wishes = [Wish::Fresh, Wish::ReadP99, Wish::WriteP99, Wish::Survive];
-    wishes.into_iter().filter_map(gives_way).collect()
+    let targets =
+        [TuningTarget::Fresh, TuningTarget::ReadP99, TuningTarget::WriteP99, TuningTarget::Survive];
+    targets.into_iter().filter_map(closest_candidate).collect()
 }

@@ -1,9 +1,10 @@
-//! How many of many times lie below a given one, and below which so many lie; in little memory.
+//! A compact histogram of durations, with CDF and quantile queries.
 
-/// Shares of times in milliseconds. What is zero or less counts as zero.
+/// A distribution of durations in milliseconds. Values of zero or less count as zero.
 ///
-/// Buckets are a 256th of a doubling wide and times are spread evenly within one, so that a quantile is off by less than
-/// 0.2 %, whatever its size. From a nanosecond to 12 days; what lies outside counts as the nearest of the two.
+/// Each power of two has 256 buckets, with linear interpolation inside a bucket, so the relative
+/// error of a quantile is below 0.2 %. The range is one nanosecond to 12 days; values outside it
+/// are clamped.
 #[derive(Clone, Debug)]
 pub struct Curve {
     at_zero: u64,
@@ -11,16 +12,16 @@ pub struct Curve {
     counts: Vec<u64>,
 }
 
-/// Of a number's 52 fractional bits so many make the bucket.
+/// The number of mantissa bits, out of 52, that select the bucket.
 const BITS: u32 = 8;
 
-/// The exponents that are told apart: 2^-20 ms is a nanosecond.
+/// The range of exponents. 2^-20 ms is about a nanosecond.
 const EXPONENT_MIN: i32 = -20;
 const EXPONENT_MAX: i32 = 30;
 
 const BUCKETS: usize = ((EXPONENT_MAX - EXPONENT_MIN) as usize) << BITS;
 
-/// What stands before the buckets in the bits of a number.
+/// The leading bits of the smallest value, which map to bucket 0.
 const OFFSET: u64 = ((1023 + EXPONENT_MIN) as u64) << BITS;
 
 impl Default for Curve {
@@ -30,7 +31,7 @@ impl Default for Curve {
 }
 
 impl Curve {
-    /// One more.
+    /// Records a duration.
     pub fn add(&mut self, ms: f64) {
         self.total += 1;
         if ms > 0.0 {
@@ -40,7 +41,7 @@ impl Curve {
         }
     }
 
-    /// The share of times up to this one; 0 of none.
+    /// Returns the fraction of durations up to `ms`, or 0 if the histogram is empty.
     pub fn share_up_to(&self, ms: f64) -> f64 {
         if self.total == 0 {
             return 0.0;
@@ -56,7 +57,7 @@ impl Curve {
         below / self.total as f64
     }
 
-    /// The time that this share of them does not exceed; 0 of none.
+    /// Returns the duration at a quantile, or 0 if the histogram is empty.
     pub fn quantile(&self, share: f64) -> f64 {
         let mut left = share * self.total as f64 - self.at_zero as f64;
         if left <= 0.0 {
@@ -71,7 +72,7 @@ impl Curve {
             left -= *count as f64;
             highest = to;
         }
-        highest // all of them, but for the rounding above
+        highest // reached only through rounding errors
     }
 }
 

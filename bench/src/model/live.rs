@@ -1,238 +1,246 @@
-//! A world out of what the nodes of a running cluster have measured of each other.
+//! A latency model built from the inter-node latencies that a running cluster has measured.
 //!
-//! One clock sees the way there and back only, so round trips are cut in two. What a replica does in between is taken out first:
-//! for a write it is its commit, which it measures itself.
+//! A single clock can measure only round trips, so each is split into two directions. The replica's
+//! processing time is subtracted first. For a write that is its commit time, which the replica
+//! measures itself.
 //!
 //! ```text
 //!   coordinator's measurement of a replica   ├──there──┤├──────commit──────┤├──back──┤     D
-//!   the replica's own of its commits                    ├──────commit──────┤               C
+//!   the replica's own commit time                    ├──────commit──────┤               C
 //!   a change is seen by reads when it arrives, before the commit:   W = there,  A = commit + back
 //! ```
 //!
-//! D and C are drawn as the same quantile: where the disk is what varies their difference is steady, as it should be. The
-//! difference is cut as [`Halves`] says. If one direction always takes longer W is wrong by half the difference; but R goes the same direction, and what counts is W - R.
+//! D and C are sampled at the same quantile, so their difference is stable if only the disk varies.
+//! The difference is split by [`OneWaySplitter`]. If one direction is always slower, W is off by
+//! half the difference, but R travels in the same direction and only W - R matters.
 
 use std::collections::BTreeMap;
 
-use atoll_client::{LegsReport, NodeId, Times, View};
+use atoll_client::{HopLatencyReport, NodeId, SparseHistogram, View};
 use rand::Rng;
 
-use super::{Drawn, Legs, World, one_way_latency::Halves};
+use super::{LatencyModel, ModelTrial, WarsLatencies, one_way_latency::OneWaySplitter};
 
-/// What nodes and client have measured, in the places where this cluster keeps its keys.
+/// The latencies measured by the nodes and the client, with the cluster's replica placement.
 #[derive(Clone, Debug)]
-pub struct Live {
-    /// The owners of each partition, as places in the tables.
+pub struct MeasuredLatencies {
+    /// The owners of each partition, as node indexes.
     owners: Vec<Vec<usize>>,
     nodes: usize,
-    /// By asker and asked: which of `ways`.
+    /// Indexes into `paths`, by source and target node.
     writes: Vec<usize>,
     reads: Vec<usize>,
-    ways: Vec<Way>,
+    paths: Vec<RoundTrips>,
     client_ms: Vec<f64>,
-    reader: Reader,
+    reader: ModelReader,
 }
 
-/// Who coordinates the reads.
+/// The choice of coordinator for reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Reader {
+pub enum ModelReader {
     /// An owner of the key, as for every ordinary request.
     #[default]
     Owner,
     /// Any node.
-    Anybody,
+    AnyNode,
 }
 
-/// What a write waits for at each replica.
+/// The point at which a replica acknowledges a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Safety {
-    /// Until reads see it: dw = 0.
+pub enum ModelAckLevel {
+    /// Until the write is visible to reads (dw = 0).
     Written,
     /// Until it is fsynced.
     Durable,
 }
 
-/// Round trips between two nodes: an even draw among them is a draw from what was measured.
+/// The round trips between two nodes. A uniform draw reproduces the measured distribution.
 #[derive(Clone, Debug)]
-struct Way {
-    /// Without what the other did in between, and that, ascending by their sum; [`STEPS`] of them.
+struct RoundTrips {
+    /// [`STEPS`] pairs of network time and processing time, in ascending order of their sum.
     trips: Vec<[f64; 2]>,
-    halves: Halves,
+    splitter: OneWaySplitter,
 }
 
-/// As many as a node remembers.
+/// The number of samples that a node retains.
 const STEPS: usize = 1024;
 
-/// Why nothing can be said of a cluster yet.
+/// The error when the nodes have no latency samples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no node has written to another lately, so none knows how long that takes")]
+#[error("no latency samples are available because no node has replicated a write recently")]
 pub struct NothingMeasured;
 
-impl Live {
-    /// Of keys with `n` copies. Where a node was never asked by another, what all others have seen stands in.
+impl MeasuredLatencies {
+    /// Builds the model for keys with `n` replicas. A node pair without samples uses the combined
+    /// samples of all pairs.
     ///
     /// # Errors
-    /// [`NothingMeasured`] if no node told of a write to another, and there is more than one copy.
+    /// Returns [`NothingMeasured`] if `n` is above 1 and no node has reported a write to another
+    /// node.
     pub fn new(
         view: &View,
         n: u8,
-        told: &BTreeMap<NodeId, LegsReport>,
+        reports: &BTreeMap<NodeId, HopLatencyReport>,
         client_ms: Vec<f64>,
-        safety: Safety,
-        reader: Reader,
-    ) -> Result<Live, NothingMeasured> {
+        ack_level: ModelAckLevel,
+        reader: ModelReader,
+    ) -> Result<MeasuredLatencies, NothingMeasured> {
         let members: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
-        let place = |node| members.iter().position(|member| *member == node);
+        let index_of = |node| members.iter().position(|member| *member == node);
         let owners = view.partitions().all().map(|partition| {
-            view.owners(partition).first(n).all().into_iter().filter_map(place).take(n.into())
+            view.owners(partition).first(n).all().into_iter().filter_map(index_of).take(n.into())
         });
-        let seen = Seen::of(told, safety);
-        if n > 1 && seen.any_write.total() == 0 {
+        let histograms = PairHistograms::from_reports(reports, ack_level);
+        if n > 1 && histograms.any_write.total() == 0 {
             return Err(NothingMeasured);
         }
-        let mut live = Live {
+        let mut model = MeasuredLatencies {
             owners: owners.map(Iterator::collect).collect(),
             nodes: members.len(),
             writes: Vec::new(),
             reads: Vec::new(),
-            ways: Vec::new(),
+            paths: Vec::new(),
             client_ms: if client_ms.is_empty() { vec![0.0] } else { client_ms },
             reader,
         };
-        for asker in &members {
-            for asked in &members {
-                let (write, read) = seen.ways(*asker, *asked);
-                live.writes.push(live.ways.len());
-                live.reads.push(live.ways.len() + 1);
-                live.ways.extend([write, read]);
+        for source in &members {
+            for target in &members {
+                let (write, read) = histograms.paths(*source, *target);
+                model.writes.push(model.paths.len());
+                model.reads.push(model.paths.len() + 1);
+                model.paths.extend([write, read]);
             }
         }
-        Ok(live)
+        Ok(model)
     }
 
-    fn way(&self, which: &[usize], asker: usize, asked: usize) -> &Way {
-        &self.ways[which[asker * self.nodes + asked]]
+    fn path(&self, table: &[usize], source: usize, target: usize) -> &RoundTrips {
+        &self.paths[table[source * self.nodes + target]]
     }
 }
 
-impl Way {
-    fn new(trips: Vec<[f64; 2]>) -> Way {
+impl RoundTrips {
+    fn new(trips: Vec<[f64; 2]>) -> RoundTrips {
         let mut travels: Vec<f64> = trips.iter().map(|[travel, _]| *travel).collect();
         travels.sort_unstable_by(f64::total_cmp);
-        Way { halves: Halves::of(&travels), trips }
+        RoundTrips { splitter: OneWaySplitter::fit(&travels), trips }
     }
 
-    /// An own copy: no way at all.
-    fn none(commits: Vec<f64>) -> Way {
-        Way::new(commits.into_iter().map(|commit| [0.0, commit]).collect())
+    /// Returns the path to the coordinator's own replica, which has no network time.
+    fn local(commits: Vec<f64>) -> RoundTrips {
+        RoundTrips::new(commits.into_iter().map(|commit| [0.0, commit]).collect())
     }
 
-    /// Until it is there, and from then until the answer is here.
-    fn draw(&self, dice: &mut impl Rng) -> [f64; 2] {
-        let [travel, commit] = self.trips[dice.random_range(0..STEPS)];
-        let there = self.halves.cut(travel, dice);
-        [there, travel - there + commit]
+    /// Samples the time until the request arrives, and from then until the response arrives.
+    fn draw(&self, rng: &mut impl Rng) -> [f64; 2] {
+        let [travel, commit] = self.trips[rng.random_range(0..STEPS)];
+        let outbound = self.splitter.split(travel, rng);
+        [outbound, travel - outbound + commit]
     }
 
-    /// How far away the other is.
+    /// Returns the median round-trip time.
     fn median(&self) -> f64 {
         self.trips[STEPS / 2].iter().sum()
     }
 }
 
-impl World for Live {
+impl LatencyModel for MeasuredLatencies {
     fn replicas(&self) -> usize {
         self.owners[0].len()
     }
 
-    /// A partition, an owner that coordinates the write, and somebody who coordinates the read: its own copy first, then the
-    /// nearest.
-    fn draw(&self, dice: &mut impl Rng, drawn: &mut Drawn) {
-        let owners = &self.owners[dice.random_range(0..self.owners.len())];
-        let writer = owners[dice.random_range(0..owners.len())];
+    /// Picks a partition, an owner to coordinate the write, and a coordinator for the read. The
+    /// read uses its local replica first, then the nearest ones.
+    fn draw(&self, rng: &mut impl Rng, drawn: &mut ModelTrial) {
+        let owners = &self.owners[rng.random_range(0..self.owners.len())];
+        let writer = owners[rng.random_range(0..owners.len())];
         let reader = match self.reader {
-            Reader::Owner => owners[dice.random_range(0..owners.len())],
-            Reader::Anybody => dice.random_range(0..self.nodes),
+            ModelReader::Owner => owners[rng.random_range(0..owners.len())],
+            ModelReader::AnyNode => rng.random_range(0..self.nodes),
         };
         let mut order = [(0.0, 0); atoll_ring::REPLICAS_MAX as usize];
-        for (place, owner) in order.iter_mut().zip(owners) {
-            let distance = self.way(&self.reads, reader, *owner).median();
-            *place = (if *owner == reader { -1.0 } else { distance }, *owner);
+        for (slot, owner) in order.iter_mut().zip(owners) {
+            let distance = self.path(&self.reads, reader, *owner).median();
+            *slot = (if *owner == reader { -1.0 } else { distance }, *owner);
         }
         let order = &mut order[..owners.len()];
         order.sort_unstable_by(|one, two| one.0.total_cmp(&two.0));
-        for (legs, (_, owner)) in drawn.legs.iter_mut().zip(order) {
-            let [write, ack] = self.way(&self.writes, writer, *owner).draw(dice);
-            let [read, answer] = self.way(&self.reads, reader, *owner).draw(dice);
-            *legs = Legs { write, ack, read, answer };
+        for (hops, (_, owner)) in drawn.hops.iter_mut().zip(order) {
+            let [write, ack] = self.path(&self.writes, writer, *owner).draw(rng);
+            let [read, answer] = self.path(&self.reads, reader, *owner).draw(rng);
+            *hops = WarsLatencies { write, ack, read, answer };
         }
-        drawn.client_ms = self.client_ms[dice.random_range(0..self.client_ms.len())];
+        drawn.client_ms = self.client_ms[rng.random_range(0..self.client_ms.len())];
     }
 }
 
-/// Round trips as they were told, and all of a kind together for whoever was never asked.
-struct Seen {
-    writes: BTreeMap<(NodeId, NodeId), Times>,
-    reads: BTreeMap<(NodeId, NodeId), Times>,
-    any_write: Times,
-    any_read: Times,
-    any_commit: Times,
+/// The reported round trips per node pair, and their totals for pairs without samples.
+struct PairHistograms {
+    writes: BTreeMap<(NodeId, NodeId), SparseHistogram>,
+    reads: BTreeMap<(NodeId, NodeId), SparseHistogram>,
+    any_write: SparseHistogram,
+    any_read: SparseHistogram,
+    any_commit: SparseHistogram,
 }
 
-impl Seen {
-    fn of(told: &BTreeMap<NodeId, LegsReport>, safety: Safety) -> Seen {
+impl PairHistograms {
+    fn from_reports(
+        reports: &BTreeMap<NodeId, HopLatencyReport>,
+        ack_level: ModelAckLevel,
+    ) -> PairHistograms {
         let (mut writes, mut reads) = (BTreeMap::new(), BTreeMap::new());
-        for (asker, report) in told {
-            for legs in &report.nodes {
-                let pair = (*asker, NodeId(legs.node));
-                let written = match safety {
-                    Safety::Written => &legs.written,
-                    Safety::Durable => &legs.durable,
+        for (source, report) in reports {
+            for hops in &report.nodes {
+                let pair = (*source, NodeId(hops.node));
+                let written = match ack_level {
+                    ModelAckLevel::Written => &hops.written,
+                    ModelAckLevel::Durable => &hops.durable,
                 };
                 writes.insert(pair, written.clone());
-                reads.insert(pair, legs.fetch.clone());
+                reads.insert(pair, hops.fetch.clone());
             }
         }
-        let all = |of: &BTreeMap<(NodeId, NodeId), Times>, own: bool| {
-            let chosen = of.iter().filter(|((asker, asked), _)| (asker == asked) == own);
-            chosen.fold(Times::default(), |sum, (_, times)| sum.and(times))
+        let all = |table: &BTreeMap<(NodeId, NodeId), SparseHistogram>, own: bool| {
+            let chosen = table.iter().filter(|((source, target), _)| (source == target) == own);
+            chosen.fold(SparseHistogram::default(), |sum, (_, times)| sum.merged(times))
         };
         let (any_write, any_read) = (all(&writes, false), all(&reads, false));
-        Seen { any_commit: all(&writes, true), any_write, any_read, writes, reads }
+        PairHistograms { any_commit: all(&writes, true), any_write, any_read, writes, reads }
     }
 
-    /// From one node to another and back: a write, and a read. An own copy is there at once.
-    fn ways(&self, asker: NodeId, asked: NodeId) -> (Way, Way) {
-        let of = |of: &BTreeMap<_, Times>, pair, any: &Times| {
-            quantiles(of.get(&pair).filter(|times| times.total() > 0).unwrap_or(any))
+    /// Returns the write and read round trips between two nodes. A local replica has no network
+    /// time.
+    fn paths(&self, source: NodeId, target: NodeId) -> (RoundTrips, RoundTrips) {
+        let lookup = |lookup: &BTreeMap<_, SparseHistogram>, pair, any: &SparseHistogram| {
+            quantiles(lookup.get(&pair).filter(|times| times.total() > 0).unwrap_or(any))
         };
-        let commits = of(&self.writes, (asked, asked), &self.any_commit);
-        if asker == asked {
-            return (Way::none(commits), Way::none(vec![0.0; STEPS]));
+        let commits = lookup(&self.writes, (target, target), &self.any_commit);
+        if source == target {
+            return (RoundTrips::local(commits), RoundTrips::local(vec![0.0; STEPS]));
         }
-        let writes = of(&self.writes, (asker, asked), &self.any_write);
+        let writes = lookup(&self.writes, (source, target), &self.any_write);
         let trips = writes.into_iter().zip(commits);
-        let write = Way::new(trips.map(|(all, commit)| split(all, commit)).collect());
+        let write = RoundTrips::new(trips.map(|(all, commit)| split(all, commit)).collect());
         let read = match self.any_read.total() {
-            // reads with r = 1 never ask another: its way is that of a write
-            0 => Way::new(write.trips.iter().map(|[travel, _]| [*travel, 0.0]).collect()),
+            // Reads with r = 1 are always local, so use the network time of writes.
+            0 => RoundTrips::new(write.trips.iter().map(|[travel, _]| [*travel, 0.0]).collect()),
             _ => {
-                let reads = of(&self.reads, (asker, asked), &self.any_read);
-                Way::new(reads.into_iter().map(|travel| [travel, 0.0]).collect())
+                let reads = lookup(&self.reads, (source, target), &self.any_read);
+                RoundTrips::new(reads.into_iter().map(|travel| [travel, 0.0]).collect())
             }
         };
         (write, read)
     }
 }
 
-/// What of a round trip was travel, and what the commit.
+/// Splits a round trip into network time and commit time.
 fn split(all: f64, commit: f64) -> [f64; 2] {
     let travel = (all - commit).max(0.0);
     [travel, all - travel]
 }
 
-/// [`STEPS`] times in milliseconds, evenly spread over what was counted; zeros if nothing was.
-fn quantiles(times: &Times) -> Vec<f64> {
+/// Returns [`STEPS`] evenly spaced quantiles in milliseconds, or zeros if the histogram is empty.
+fn quantiles(times: &SparseHistogram) -> Vec<f64> {
     let total = times.total() as f64;
     if total == 0.0 {
         return vec![0.0; STEPS];
@@ -258,13 +266,13 @@ fn quantiles(times: &Times) -> Vec<f64> {
 mod tests {
     use std::time::Duration;
 
-    use atoll_client::NodeLegs;
+    use atoll_client::NodeHopLatencies;
     use atoll_ring::{ClusterId, Member, MemberState, Partitions};
-    use atoll_wire::times::{TIMES_BUCKETS, bucket};
+    use atoll_wire::histogram::{HISTOGRAM_BUCKETS, bucket};
     use rand::{SeedableRng as _, rngs::SmallRng};
 
     use super::*;
-    use crate::{Asks, Setting, expect};
+    use crate::{QuorumSetting, ReadStrategy, predict};
 
     fn view(nodes: u32) -> View {
         let members = (1..=nodes).map(|id| Member {
@@ -279,66 +287,82 @@ mod tests {
         View::create(ClusterId([7; 16]), partitions, 3, members.collect()).expect("a view").0
     }
 
-    fn times(ms: u64) -> Times {
-        let mut counts = [0; TIMES_BUCKETS];
+    fn times(ms: u64) -> SparseHistogram {
+        let mut counts = [0; HISTOGRAM_BUCKETS];
         counts[bucket(Duration::from_millis(ms))] = 100;
-        Times::of(counts)
+        SparseHistogram::from_counts(counts)
     }
 
-    /// A commit takes 1 ms everywhere, a write to another 41 and a read 20: so a change needs 20 ms to get there, and a read 10.
-    fn told(nodes: u32) -> BTreeMap<NodeId, LegsReport> {
-        let of = |asker: u32| {
-            let legs = (1..=nodes).map(|node| match node == asker {
-                true => NodeLegs { node, durable: times(1), ..NodeLegs::default() },
-                false => {
-                    NodeLegs { node, fetch: times(20), durable: times(41), ..NodeLegs::default() }
-                }
+    /// A commit takes 1 ms, a remote write 41 ms and a remote read 20 ms. So a write arrives after
+    /// 20 ms and a read after 10 ms.
+    fn reports(nodes: u32) -> BTreeMap<NodeId, HopLatencyReport> {
+        let report_for = |source: u32| {
+            let hops = (1..=nodes).map(|node| match node == source {
+                true => NodeHopLatencies { node, durable: times(1), ..NodeHopLatencies::default() },
+                false => NodeHopLatencies {
+                    node,
+                    fetch: times(20),
+                    durable: times(41),
+                    ..NodeHopLatencies::default()
+                },
             });
-            (NodeId(asker), LegsReport { nodes: legs.collect() })
+            (NodeId(source), HopLatencyReport { nodes: hops.collect() })
         };
-        (1..=nodes).map(of).collect()
+        (1..=nodes).map(report_for).collect()
     }
 
-    /// P(fresh | 0) and P(fresh | 18 ms), then the medians of reads and writes. The shares follow from who coordinates; times are
-    /// known to a quarter.
+    /// Checks P(fresh | 0), P(fresh | 18 ms) and the median read and write latencies. Latencies are
+    /// accurate to 25 %.
     #[test]
-    fn what_follows_from_who_coordinates() {
-        let check = |nodes, reader, r, w, [at_once, later]: [f64; 2], [read, write]: [f64; 2]| {
-            let (view, told) = (view(nodes), told(nodes));
-            let world = Live::new(&view, 3, &told, vec![], Safety::Durable, reader).expect("told");
-            let setting = Setting { r, w, asks: Asks::Fewest };
-            let mut dice = SmallRng::seed_from_u64(1);
-            let expected = &expect(&world, &[setting], 20_000, &mut dice)[0];
-            let is = |found: f64, exact: f64| (found - exact).abs() < 0.015;
+    fn freshness_and_latency_depend_on_the_coordinator() {
+        let check = |nodes, reader, r, w, [immediate, later]: [f64; 2], [read, write]: [f64; 2]| {
+            let (view, reports) = (view(nodes), reports(nodes));
+            let measured =
+                MeasuredLatencies::new(&view, 3, &reports, vec![], ModelAckLevel::Durable, reader)
+                    .expect("samples exist");
+            let setting = QuorumSetting { r, w, strategy: ReadStrategy::Fewest };
+            let mut rng = SmallRng::seed_from_u64(1);
+            let expected = &predict(&measured, &[setting], 20_000, &mut rng)[0];
+            let is_close = |found: f64, exact: f64| (found - exact).abs() < 0.015;
             let shares = [expected.fresh.share_up_to(0.0), expected.fresh.share_up_to(18.0)];
-            assert!(is(shares[0], at_once) && is(shares[1], later), "{nodes} {r} {w} {shares:?}");
+            assert!(
+                is_close(shares[0], immediate) && is_close(shares[1], later),
+                "{nodes} {r} {w} {shares:?}"
+            );
             let near = |found: f64, exact: f64| (found - exact).abs() <= exact * 0.25;
             let medians = [expected.read.quantile(0.5), expected.write.quantile(0.5)];
             assert!(near(medians[0], read) && near(medians[1], write), "{r} {w} {medians:?}");
         };
-        // of three owners the one that wrote has it at once; the others read their own copies, which come 20 ms after the
-        // write's beginning
-        check(3, Reader::Owner, 1, 1, [1.0 / 3.0; 2], [0.0, 1.0]);
-        // who reads elsewhere too looks there 10 ms later: then the read need not be as late
-        check(3, Reader::Owner, 2, 1, [2.0 / 3.0, 1.0], [20.0, 1.0]);
-        // with w = 2 the commit comes after both ways, when all have it
-        check(3, Reader::Owner, 1, 2, [1.0, 1.0], [0.0, 41.0]);
-        // two of five own nothing and must ask, for which 10 ms more pass
-        check(5, Reader::Anybody, 1, 1, [1.0 / 3.0, 0.6], [0.0, 1.0]);
+        // Of three owners, the writer has the value immediately. The others read their local
+        // replicas, which receive it 20 ms after the write starts.
+        check(3, ModelReader::Owner, 1, 1, [1.0 / 3.0; 2], [0.0, 1.0]);
+        // A remote read arrives 10 ms later, so it can start earlier and still be fresh.
+        check(3, ModelReader::Owner, 2, 1, [2.0 / 3.0, 1.0], [20.0, 1.0]);
+        // With w = 2 the commit follows a full round trip, when all replicas have the write.
+        check(3, ModelReader::Owner, 1, 2, [1.0, 1.0], [0.0, 41.0]);
+        // Two of five nodes are not owners and must read remotely, which takes 10 ms more.
+        check(5, ModelReader::AnyNode, 1, 1, [1.0 / 3.0, 0.6], [0.0, 1.0]);
     }
 
-    /// Nobody has written: no world, unless there is one copy only. Who told nothing is taken to be as the others are.
+    /// Without samples there is no model, unless there is only one replica.
     #[test]
-    fn what_nobody_has_measured() {
-        let live = |told: &BTreeMap<NodeId, LegsReport>, n| {
-            Live::new(&view(3), n, told, vec![], Safety::Durable, Reader::Owner)
+    fn node_without_samples_uses_those_of_the_others() {
+        let model = |reports: &BTreeMap<NodeId, HopLatencyReport>, n| {
+            MeasuredLatencies::new(
+                &view(3),
+                n,
+                reports,
+                vec![],
+                ModelAckLevel::Durable,
+                ModelReader::Owner,
+            )
         };
-        assert_eq!(live(&BTreeMap::new(), 3).err(), Some(NothingMeasured));
-        assert!(live(&BTreeMap::new(), 1).is_ok());
-        let mut one_is_silent = told(3);
+        assert_eq!(model(&BTreeMap::new(), 3).err(), Some(NothingMeasured));
+        assert!(model(&BTreeMap::new(), 1).is_ok());
+        let mut one_is_silent = reports(3);
         one_is_silent.remove(&NodeId(2));
-        let world = live(&one_is_silent, 3).expect("two told");
-        let [travel, commit] = world.way(&world.writes, 1, 0).trips[STEPS / 2];
+        let measured = model(&one_is_silent, 3).expect("two nodes reported");
+        let [travel, commit] = measured.path(&measured.writes, 1, 0).trips[STEPS / 2];
         assert!((travel - 40.0).abs() < 10.0 && (commit - 1.0).abs() < 0.25, "{travel} {commit}");
     }
 }

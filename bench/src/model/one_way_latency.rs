@@ -1,92 +1,92 @@
-//! What one direction takes, where only the way there and back was measured.
+//! Estimates one-way latencies from measured round trips.
 //!
-//! Both directions are taken to be alike and independent of each other. Then the times of one follow from those of both: they
-//! are spread so that two of them add up to what was measured. Which spread does that best is found by expectation maximisation
-//! (Dempster, Laird and Rubin 1977): cut each time there and back as the spread found so far says, and take what comes out as
-//! the next one.
+//! The two directions are assumed to be independent and identically distributed, so the one-way
+//! distribution is the one whose sum of two samples matches the measurements. It is found by
+//! expectation maximization (Dempster, Laird and Rubin 1977): split each round trip according to
+//! the current estimate, and use the result as the next estimate.
 //!
-//! Cutting in the middle would lose that one direction alone can be late, and cutting anywhere with equal chance makes a way of
-//! 10 ± 5 ms one of up to 25.
+//! Halving each round trip would ignore that one direction alone can be slow. Splitting it
+//! uniformly at random would turn a one-way time of 10 ± 5 ms into one of up to 25 ms.
 
 use rand::Rng;
 
-/// Parts into which the range of times is divided. Times are known to a quarter, so more would say nothing more.
-const PARTS: usize = 64;
+/// The number of bins. Measured times are accurate to 25 %, so more would add nothing.
+const BINS: usize = 64;
 
-/// Rounds until the spread has its form. Later ones begin to draw the edges of the measured buckets.
-const ROUNDS: usize = 100;
+/// The number of EM iterations. More would start to fit the edges of the measured buckets.
+const ITERATIONS: usize = 100;
 
-/// How times there and back fall to the two directions.
+/// Splits round-trip times into their two directions.
 #[derive(Clone, Debug)]
-pub(super) struct Halves {
-    /// What the fastest need, there and back.
-    least: f64,
-    /// Of a part; 0 if all take the same time.
+pub(super) struct OneWaySplitter {
+    /// The shortest round trip.
+    minimum: f64,
+    /// The width of a bin, or 0 if all round trips are equal.
     width: f64,
-    /// By the part in which the time for both lies: how likely the first direction takes up to each part of its own.
+    /// For each round-trip bin, the cumulative distribution of the first direction.
     firsts: Vec<Vec<f64>>,
 }
 
-impl Halves {
-    /// Of times for both directions, ascending. There must be some.
-    pub fn of(both: &[f64]) -> Halves {
-        // one in fifty may be much slower than all others, and must not take the parts from these
-        let (least, most) = (both[0], both[both.len() * 49 / 50]);
-        let width = (most - least) / PARTS as f64;
+impl OneWaySplitter {
+    /// Fits the distribution to round-trip times, which must be sorted and not empty.
+    pub fn fit(both: &[f64]) -> OneWaySplitter {
+        // Exclude the slowest 2 %, so that outliers do not use up the bins.
+        let (minimum, maximum) = (both[0], both[both.len() * 49 / 50]);
+        let width = (maximum - minimum) / BINS as f64;
         if width <= 0.0 {
-            return Halves { least, width: 0.0, firsts: Vec::new() };
+            return OneWaySplitter { minimum, width: 0.0, firsts: Vec::new() };
         }
-        let mut seen = [0.0; PARTS];
-        for time in both.iter().filter(|time| **time <= most) {
-            seen[(((time - least) / width) as usize).min(PARTS - 1)] += 1.0;
+        let mut counts = [0.0; BINS];
+        for time in both.iter().filter(|time| **time <= maximum) {
+            counts[(((time - minimum) / width) as usize).min(BINS - 1)] += 1.0;
         }
-        let all: f64 = seen.iter().sum();
-        let mut spread = [1.0 / PARTS as f64; PARTS];
-        for _ in 0..ROUNDS {
-            let mut next = [0.0; PARTS];
-            for (sum, count) in seen.iter().enumerate() {
-                let likely: f64 = pairs(&spread, sum).sum();
-                if likely > 0.0 {
-                    let weight = count / all / likely;
-                    let cut = pairs(&spread, sum).map(|pair| pair * weight);
+        let all: f64 = counts.iter().sum();
+        let mut distribution = [1.0 / BINS as f64; BINS];
+        for _ in 0..ITERATIONS {
+            let mut next = [0.0; BINS];
+            for (sum, count) in counts.iter().enumerate() {
+                let probability: f64 = pairs(&distribution, sum).sum();
+                if probability > 0.0 {
+                    let weight = count / all / probability;
+                    let cut = pairs(&distribution, sum).map(|pair| pair * weight);
                     next.iter_mut().zip(cut).for_each(|(next, cut)| *next += cut);
                 }
             }
-            spread = next;
+            distribution = next;
         }
         let up_to = |sum| {
             let add = |so_far: &mut f64, pair| {
                 *so_far += pair;
                 Some(*so_far)
             };
-            pairs(&spread, sum).scan(0.0, add).collect()
+            pairs(&distribution, sum).scan(0.0, add).collect()
         };
-        Halves { least, width, firsts: (0..PARTS).map(up_to).collect() }
+        OneWaySplitter { minimum, width, firsts: (0..BINS).map(up_to).collect() }
     }
 
-    /// What one direction takes of a time for both.
-    pub fn cut(&self, both: f64, dice: &mut impl Rng) -> f64 {
-        let more = both - self.least;
-        if more <= 0.0 || self.width == 0.0 {
+    /// Samples the time of one direction, given the round-trip time.
+    pub fn split(&self, both: f64, rng: &mut impl Rng) -> f64 {
+        let excess = both - self.minimum;
+        if excess <= 0.0 || self.width == 0.0 {
             return both / 2.0;
         }
-        let part = (more / self.width) as usize;
-        let anywhere: f64 = dice.random();
+        let part = (excess / self.width) as usize;
+        let uniform: f64 = rng.random();
         let share = match self.firsts.get(part).map(|up_to| (up_to, up_to[part])) {
             Some((up_to, all)) if all > 0.0 => {
-                let chance = dice.random::<f64>() * all;
-                let first = up_to.partition_point(|so_far| *so_far < chance);
-                (first as f64 + anywhere) / (part + 1) as f64
+                let roll = rng.random::<f64>() * all;
+                let first = up_to.partition_point(|so_far| *so_far < roll);
+                (first as f64 + uniform) / (part + 1) as f64
             }
-            _ => anywhere, // one of the few slow ones: most of it may be either direction's
+            _ => uniform, // an outlier may be due to either direction
         };
-        self.least / 2.0 + more * share
+        self.minimum / 2.0 + excess * share
     }
 }
 
-/// How likely each pair of parts is that adds up to `sum`, by the first of them.
-fn pairs(spread: &[f64; PARTS], sum: usize) -> impl Iterator<Item = f64> {
-    (0..=sum).map(move |first| spread[first] * spread[sum - first])
+/// Returns the probability of each pair of bins that adds up to `sum`, ordered by the first bin.
+fn pairs(distribution: &[f64; BINS], sum: usize) -> impl Iterator<Item = f64> {
+    (0..=sum).map(move |first| distribution[first] * distribution[sum - first])
 }
 
 #[cfg(test)]
@@ -95,22 +95,22 @@ mod tests {
 
     use super::*;
 
-    /// Draws ways of a known kind, shows only the sums, and compares what is found of one direction with what was drawn: tenths,
-    /// as parts of the range between the first and the last of them.
+    /// Samples known one-way distributions, fits only their sums, and compares the deciles relative
+    /// to the range between the first and the last decile.
     #[test]
-    fn one_direction_is_found_in_the_sum_of_both() {
-        let mut dice = SmallRng::seed_from_u64(1);
-        let even = |dice: &mut SmallRng| 5.0 + 10.0 * dice.random::<f64>();
-        let exponential = |dice: &mut SmallRng| 1.0 - 3.0 * (1.0 - dice.random::<f64>()).ln();
-        let bell = |dice: &mut SmallRng| 10.0 + (0..12).map(|_| dice.random::<f64>()).sum::<f64>();
+    fn one_way_distribution_is_recovered_from_round_trips() {
+        let mut rng = SmallRng::seed_from_u64(1);
+        let even = |rng: &mut SmallRng| 5.0 + 10.0 * rng.random::<f64>();
+        let exponential = |rng: &mut SmallRng| 1.0 - 3.0 * (1.0 - rng.random::<f64>()).ln();
+        let bell = |rng: &mut SmallRng| 10.0 + (0..12).map(|_| rng.random::<f64>()).sum::<f64>();
         let kinds: [&dyn Fn(&mut SmallRng) -> f64; 3] = [&even, &exponential, &bell];
         for (kind, draw) in kinds.iter().enumerate() {
-            let mut one: Vec<f64> = (0..20_000).map(|_| draw(&mut dice)).collect();
-            let mut both: Vec<f64> = one.iter().map(|first| first + draw(&mut dice)).collect();
+            let mut one: Vec<f64> = (0..20_000).map(|_| draw(&mut rng)).collect();
+            let mut both: Vec<f64> = one.iter().map(|first| first + draw(&mut rng)).collect();
             both.sort_unstable_by(f64::total_cmp);
-            let halves = Halves::of(&both);
+            let splitter = OneWaySplitter::fit(&both);
             let mut found: Vec<f64> =
-                both.iter().map(|both| halves.cut(*both, &mut dice)).collect();
+                both.iter().map(|both| splitter.split(*both, &mut rng)).collect();
             for times in [&mut one, &mut found] {
                 times.sort_unstable_by(f64::total_cmp);
             }
@@ -118,16 +118,15 @@ mod tests {
             for tenth in 1..10 {
                 let (drawn, found) = (one[tenth * 2_000], found[tenth * 2_000]);
                 let off = (found - drawn) / range;
-                assert!(off.abs() < 0.05, "kind {kind}, {tenth} tenths: {drawn} {found}");
+                assert!(off.abs() < 0.05, "kind {kind}, decile {tenth}: {drawn} {found}");
             }
         }
     }
 
-    /// Where all take the same time each direction takes half of it.
     #[test]
-    fn steady_ways_are_halved() {
-        let mut dice = SmallRng::seed_from_u64(1);
-        assert_eq!(Halves::of(&[8.0; 100]).cut(8.0, &mut dice), 4.0);
-        assert_eq!(Halves::of(&[0.0; 100]).cut(0.0, &mut dice), 0.0);
+    fn constant_round_trips_are_split_in_half() {
+        let mut rng = SmallRng::seed_from_u64(1);
+        assert_eq!(OneWaySplitter::fit(&[8.0; 100]).split(8.0, &mut rng), 4.0);
+        assert_eq!(OneWaySplitter::fit(&[0.0; 100]).split(0.0, &mut rng), 0.0);
     }
 }

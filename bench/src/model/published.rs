@@ -1,37 +1,39 @@
-//! The latencies that the model's paper used.
+//! The latency distributions used in the model's paper.
 //!
-//! Bailis and others, VLDB 2012, table 3. LinkedIn's are from machines with solid
-//! state and with spinning disks, Yammer's from Riak; the last set is invented: one replica in each of three places.
+//! They are from Bailis et al., VLDB 2012, table 3. LinkedIn's were measured on machines with SSDs
+//! and with spinning disks, and Yammer's on Riak. The last set is synthetic, with one replica in
+//! each of three data centers.
 
 use std::fmt;
 
 use rand::Rng;
 
-use super::{Drawn, Legs, World};
+use super::{LatencyModel, ModelTrial, WarsLatencies};
 
 /// One of the published sets of latencies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Set {
+pub enum LatencySet {
     /// LinkedIn, solid state disks.
     LnkdSsd,
     /// LinkedIn, spinning disks: writes are slow, all else is as with solid state.
     LnkdDisk,
     /// Yammer.
     Ymmr,
-    /// As [`Set::LnkdDisk`], each replica in a place of its own, 75 ms from the others.
+    /// Like [`LatencySet::LnkdDisk`], with each replica in its own data center, 75 ms from the
+    /// others.
     Wan,
 }
 
-/// Pareto's law for most, an exponential tail for the rest.
+/// A mixture of a Pareto distribution and an exponential tail.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Mixture {
-    /// The share that follows Pareto's law.
+    /// The weight of the Pareto component.
     pub pareto: f64,
-    /// The least time of those, in milliseconds.
+    /// The minimum of the Pareto component, in milliseconds.
     pub least_ms: f64,
-    /// Their exponent.
+    /// The shape parameter of the Pareto component.
     pub alpha: f64,
-    /// The others' rate, per millisecond.
+    /// The rate of the exponential component, per millisecond.
     pub rate: f64,
 }
 
@@ -40,97 +42,100 @@ const DISK: Mixture = Mixture { pareto: 0.38, least_ms: 1.05, alpha: 1.51, rate:
 const YMMR_WRITE: Mixture = Mixture { pareto: 0.939, least_ms: 3.0, alpha: 3.35, rate: 0.0028 };
 const YMMR: Mixture = Mixture { pareto: 0.982, least_ms: 1.5, alpha: 3.8, rate: 0.0217 };
 
-/// One way between two places of [`Set::Wan`].
+/// The one-way latency between two data centers in [`LatencySet::Wan`].
 const WAN_MS: f64 = 75.0;
 
 impl Mixture {
-    /// One time in milliseconds. A single draw serves both: given which side of `pareto` it fell on, it is even there.
-    fn draw(&self, dice: &mut impl Rng) -> f64 {
-        let even = 1.0 - dice.random::<f64>(); // above 0, up to 1
-        if even <= self.pareto {
-            self.least_ms * (even / self.pareto).powf(-1.0 / self.alpha)
+    /// Samples a latency in milliseconds. One random number suffices, because it is still uniform
+    /// on either side of `pareto`.
+    fn draw(&self, rng: &mut impl Rng) -> f64 {
+        let uniform = 1.0 - rng.random::<f64>(); // above 0, up to 1
+        if uniform <= self.pareto {
+            self.least_ms * (uniform / self.pareto).powf(-1.0 / self.alpha)
         } else {
-            -((even - self.pareto) / (1.0 - self.pareto)).ln() / self.rate
+            -((uniform - self.pareto) / (1.0 - self.pareto)).ln() / self.rate
         }
     }
 }
 
-impl Set {
-    /// All of them.
-    pub const ALL: [Set; 4] = [Set::LnkdSsd, Set::LnkdDisk, Set::Ymmr, Set::Wan];
+impl LatencySet {
+    /// All published sets.
+    pub const ALL: [LatencySet; 4] =
+        [LatencySet::LnkdSsd, LatencySet::LnkdDisk, LatencySet::Ymmr, LatencySet::Wan];
 
-    /// Of W, and of A, R and S, which are alike.
+    /// Returns the distribution of W, and the one shared by A, R and S.
     pub fn mixtures(self) -> [Mixture; 2] {
         match self {
-            Set::LnkdSsd => [SSD, SSD],
-            Set::LnkdDisk | Set::Wan => [DISK, SSD],
-            Set::Ymmr => [YMMR_WRITE, YMMR],
+            LatencySet::LnkdSsd => [SSD, SSD],
+            LatencySet::LnkdDisk | LatencySet::Wan => [DISK, SSD],
+            LatencySet::Ymmr => [YMMR_WRITE, YMMR],
         }
     }
 
-    /// What a leg between two places takes on top.
+    /// Returns the additional latency of a message between two data centers.
     pub fn apart_ms(self) -> f64 {
         match self {
-            Set::LnkdSsd | Set::LnkdDisk | Set::Ymmr => 0.0,
-            Set::Wan => WAN_MS,
+            LatencySet::LnkdSsd | LatencySet::LnkdDisk | LatencySet::Ymmr => 0.0,
+            LatencySet::Wan => WAN_MS,
         }
     }
 
-    /// The word for settings.
-    pub fn word(self) -> &'static str {
+    /// Returns the name used in settings.
+    pub fn as_str(self) -> &'static str {
         match self {
-            Set::LnkdSsd => "lnkd-ssd",
-            Set::LnkdDisk => "lnkd-disk",
-            Set::Ymmr => "ymmr",
-            Set::Wan => "wan",
+            LatencySet::LnkdSsd => "lnkd-ssd",
+            LatencySet::LnkdDisk => "lnkd-disk",
+            LatencySet::Ymmr => "ymmr",
+            LatencySet::Wan => "wan",
         }
     }
 }
 
-impl fmt::Display for Set {
+impl fmt::Display for LatencySet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
-/// A world of one of the sets.
+/// A latency model based on a published set.
 #[derive(Clone, Copy, Debug)]
-pub struct Published {
-    /// Which one.
-    pub set: Set,
+pub struct PublishedLatencies {
+    /// The set.
+    pub set: LatencySet,
     /// Replicas of a key.
     pub n: u8,
 }
 
-impl World for Published {
+impl LatencyModel for PublishedLatencies {
     fn replicas(&self) -> usize {
         self.n.into()
     }
 
-    /// In [`Set::Wan`] writer and reader are each in the place of one replica, drawn anew; the read asks the one beside it first.
-    fn draw(&self, dice: &mut impl Rng, drawn: &mut Drawn) {
-        let legs = &mut drawn.legs[..usize::from(self.n)];
+    /// In [`LatencySet::Wan`], the writer and the reader are each located with a random replica.
+    /// The read queries its local replica first.
+    fn draw(&self, rng: &mut impl Rng, trial: &mut ModelTrial) {
+        let hops = &mut trial.hops[..usize::from(self.n)];
         let [write, other] = self.set.mixtures();
-        for replica in legs.iter_mut() {
-            *replica = Legs {
-                write: write.draw(dice),
-                ack: other.draw(dice),
-                read: other.draw(dice),
-                answer: other.draw(dice),
+        for replica in hops.iter_mut() {
+            *replica = WarsLatencies {
+                write: write.draw(rng),
+                ack: other.draw(rng),
+                read: other.draw(rng),
+                answer: other.draw(rng),
             };
         }
-        let apart = self.set.apart_ms();
-        if apart > 0.0 {
-            let [writer, reader] = [(); 2].map(|()| dice.random_range(0..legs.len()));
-            for (place, replica) in legs.iter_mut().enumerate() {
+        let wan_ms = self.set.apart_ms();
+        if wan_ms > 0.0 {
+            let [writer, reader] = [(); 2].map(|()| rng.random_range(0..hops.len()));
+            for (site, replica) in hops.iter_mut().enumerate() {
                 let (to_writer, to_reader) =
-                    (f64::from(place != writer) * apart, f64::from(place != reader) * apart);
+                    (f64::from(site != writer) * wan_ms, f64::from(site != reader) * wan_ms);
                 replica.write += to_writer;
                 replica.ack += to_writer;
                 replica.read += to_reader;
                 replica.answer += to_reader;
             }
-            legs.swap(0, reader);
+            hops.swap(0, reader);
         }
     }
 }

@@ -1,56 +1,58 @@
-//! How far behind stale reads were. One version late is a delay; many are a replica that was cut off.
+//! The chart of how many versions stale reads missed. One version suggests replication lag; many
+//! suggest a partitioned replica.
 
 use super::{
-    axis::{Axis, Scale},
-    drawing::{Anchor, Drawing},
-    figure::{Figure, Room},
+    axis::{Axis, AxisScale},
+    drawing::{SvgDrawing, TextAnchor},
+    figure::{ChartLayout, PageFigure},
 };
 use crate::{
-    Report, Table,
+    BenchReport, SummaryTable,
     format::{grouped, percent},
 };
 
-/// Stale reads that missed from so many to so many versions.
-struct Group {
+/// The stale reads that missed a given range of versions.
+struct LagGroup {
     name: String,
     reads: u64,
 }
 
-/// The figure; `None` if no read was stale: that needs no picture.
-pub fn figure(report: &Report) -> Option<Figure> {
+/// Returns the chart, or `None` if no read was stale.
+pub fn figure(report: &BenchReport) -> Option<PageFigure> {
     let found = &report.staleness;
     if found.stale == 0 || found.behind.is_empty() {
         return None;
     }
     let groups = groups(found.behind.iter().map(|(behind, reads)| (*behind, *reads)));
-    let share = |reads: u64| percent(reads as f64 / found.judged.max(1) as f64);
-    let row = |group: &Group| [group.name.clone(), grouped(group.reads), share(group.reads)];
+    let share = |reads: u64| percent(reads as f64 / found.checked.max(1) as f64);
+    let row = |group: &LagGroup| [group.name.clone(), grouped(group.reads), share(group.reads)];
     let mut caption = format!(
-        "Of {} judged reads, {} were stale. The others are left out, or nothing else could be seen.",
-        grouped(found.judged),
+        "Of {} checked reads, {} were stale. Fresh reads are omitted to keep the bars visible.",
+        grouped(found.checked),
         grouped(found.stale)
     );
     if found.behind_at_least {
         caption += &format!(
-            " Per key {} versions are remembered: the last bar means \"or more\".",
+            " Only {} versions per key are tracked, so the last bar means \"or more\".",
             found.remembered
         );
     }
-    Some(Figure {
-        title: "How many versions stale reads were behind".into(),
+    Some(PageFigure {
+        title: "Versions missed by stale reads".into(),
         caption,
         series: Vec::new(),
-        drawings: [Room::Half, Room::Narrow].map(|room| draw(&groups, room, share)),
+        drawings: [ChartLayout::Half, ChartLayout::Narrow]
+            .map(|layout| draw(&groups, layout, share)),
         is_half: true,
-        table: Table::new(
-            ["versions behind", "reads", "% of judged"],
+        table: SummaryTable::new(
+            ["versions behind", "reads", "% of checked"],
             groups.iter().map(row).collect(),
         ),
     })
 }
 
-/// 1, 2, 3 and 4 stand alone; beyond, each group is twice as wide as the one before: 5 to 8, 9 to 16, ...
-fn groups(behind: impl Iterator<Item = (u32, u64)>) -> Vec<Group> {
+/// Groups stale reads by missed versions: 1 to 4 individually, then 5 to 8, 9 to 16, and so on.
+fn groups(behind: impl Iterator<Item = (u32, u64)>) -> Vec<LagGroup> {
     let mut counts: Vec<(u32, u32, u64)> = Vec::new();
     for (behind, reads) in behind {
         let to = if behind <= 4 { behind } else { behind.next_power_of_two() };
@@ -62,26 +64,26 @@ fn groups(behind: impl Iterator<Item = (u32, u64)>) -> Vec<Group> {
     }
     let group = |(from, to, reads): (u32, u32, u64)| {
         let name = if from == to { from.to_string() } else { format!("{from} to {to}") };
-        Group { name, reads }
+        LagGroup { name, reads }
     };
     counts.into_iter().map(group).collect()
 }
 
-fn draw(groups: &[Group], room: Room, share: impl Fn(u64) -> String) -> Drawing {
+fn draw(groups: &[LagGroup], layout: ChartLayout, share: impl Fn(u64) -> String) -> SvgDrawing {
     let step = (260.0 / groups.len() as f64).min(44.0);
-    let (left, right) = (84.0, room.width() - 150.0);
-    let mut drawing = Drawing::new(room.width(), step * groups.len() as f64 + 22.0);
-    let most = groups.iter().map(|group| group.reads).max().unwrap_or(1);
-    let x = Axis::new(Scale::Linear, (0.0, most.max(1) as f64), (left, right));
+    let (left, right) = (84.0, layout.width() - 150.0);
+    let mut drawing = SvgDrawing::new(layout.width(), step * groups.len() as f64 + 22.0);
+    let max_count = groups.iter().map(|group| group.reads).max().unwrap_or(1);
+    let x = Axis::new(AxisScale::Linear, (0.0, max_count.max(1) as f64), (left, right));
     for (index, group) in groups.iter().enumerate() {
         let top = 8.0 + step * index as f64;
         let middle = top + step / 2.0 + 1.0;
-        let end = x.at(group.reads as f64).max(left + 1.0); // a single read is to be seen
-        let said = format!("{} ({} %)", grouped(group.reads), share(group.reads));
-        drawing.text("", (left - 8.0, middle), Anchor::End, &group.name);
+        let end = x.at(group.reads as f64).max(left + 1.0); // at least one pixel wide
+        let text = format!("{} ({} %)", grouped(group.reads), share(group.reads));
+        drawing.text("", (left - 8.0, middle), TextAnchor::End, &group.name);
         let size = (end - left, step * 0.7);
-        drawing.bar("bar stale", (left, top), size, &format!("{} behind: {said}", group.name));
-        drawing.text("", (end + 8.0, middle), Anchor::Start, &said);
+        drawing.bar("bar stale", (left, top), size, &format!("{} behind: {text}", group.name));
+        drawing.text("", (end + 8.0, middle), TextAnchor::Start, &text);
     }
     drawing.line("axis", (left, 2.0), (left, step * groups.len() as f64 + 8.0));
     drawing

@@ -1,123 +1,123 @@
-//! A figure: its finding in words, a drawing for wide and one for narrow screens, what the marks mean, and the numbers behind
-//! it.
+//! A chart with its title, legend, caption and data table.
 //!
-//! A drawing that is only made smaller cannot be read on a telephone, so each is made twice and the style sheet shows one.
-//! A series is hidden by its box in the legend; that is done by the style sheet, too, and needs no script.
+//! A scaled-down drawing is unreadable on a phone, so each chart is drawn for wide and narrow
+//! screens and the style sheet shows one. The legend's checkboxes hide a series, also through CSS
+//! alone.
 
 use std::fmt::{self, Display, Formatter};
 
 use super::{
     axis::Axis,
-    drawing::{Anchor, Drawing, Shape},
+    drawing::{MarkerShape, SvgDrawing, TextAnchor},
     html::{Escaped, Html},
 };
-use crate::Table;
+use crate::SummaryTable;
 
-/// One of some things that are drawn alike. Its class gives it colour and line, its shape marks its points.
+/// A data series. Its CSS class sets the color and line style, and its shape marks the points.
 #[derive(Clone, Copy, Debug)]
 pub struct Series {
     pub class: &'static str,
     pub name: &'static str,
-    pub shape: Shape,
+    pub shape: MarkerShape,
 }
 
-pub const READS: Series = Series { class: "reads", name: "reads", shape: Shape::Circle };
-pub const WRITES: Series = Series { class: "writes", name: "writes", shape: Shape::Square };
+pub const READS: Series = Series { class: "reads", name: "reads", shape: MarkerShape::Circle };
+pub const WRITES: Series = Series { class: "writes", name: "writes", shape: MarkerShape::Square };
 
-/// How much room a drawing has.
+/// The width available to a drawing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
-    /// All of a wide screen.
+pub enum ChartLayout {
+    /// The full width of a wide screen.
     Wide,
-    /// Half of it, beside another figure.
+    /// Half of a wide screen, next to another chart.
     Half,
-    /// A telephone.
+    /// A phone screen.
     Narrow,
 }
 
-/// All of it.
-pub struct Figure {
-    /// What is to be seen, in a sentence.
+/// A chart and its accompanying text.
+pub struct PageFigure {
+    /// The title.
     pub title: String,
-    /// How to read it.
+    /// An explanation of how to read the chart.
     pub caption: String,
     pub series: Vec<Series>,
-    /// For more room, then for less.
-    pub drawings: [Drawing; 2],
+    /// The drawings for wide and narrow screens.
+    pub drawings: [SvgDrawing; 2],
     /// Whether it shares its row with another one.
     pub is_half: bool,
-    pub table: Table,
+    pub table: SummaryTable,
 }
 
-impl Room {
+impl ChartLayout {
     pub fn width(self) -> f64 {
         match self {
-            Room::Wide => 1040.0,
-            Room::Half => 508.0,
-            Room::Narrow => 358.0,
+            ChartLayout::Wide => 1040.0,
+            ChartLayout::Half => 508.0,
+            ChartLayout::Narrow => 358.0,
         }
     }
 
-    /// About so many labels have room side by side.
+    /// Returns the approximate number of labels that fit side by side.
     pub fn labels(self) -> usize {
         match self {
-            Room::Wide => 12,
-            Room::Half => 6,
-            Room::Narrow => 4,
+            ChartLayout::Wide => 12,
+            ChartLayout::Half => 6,
+            ChartLayout::Narrow => 4,
         }
     }
 }
 
-/// Lines and labels across a drawing: for each tick of an axis that goes up, from `left` to `right`.
-pub fn rungs(
-    drawing: &mut Drawing,
+/// Draws a grid line from `left` to `right` and a label for each tick of a vertical axis.
+pub fn horizontal_grid(
+    drawing: &mut SvgDrawing,
     axis: &Axis,
-    most: usize,
+    max_ticks: usize,
     (left, right): (f64, f64),
     label: impl Fn(f64) -> String,
 ) {
-    for tick in axis.ticks(most) {
+    for tick in axis.ticks(max_ticks) {
         let y = axis.at(tick);
         drawing.line("grid", (left, y), (right, y));
-        drawing.text("", (left - 7.0, y + 4.0), Anchor::End, &label(tick));
+        drawing.text("", (left - 7.0, y + 4.0), TextAnchor::End, &label(tick));
     }
 }
 
-/// Lines and labels up a drawing, for each tick of an axis that goes across, and below them what the axis counts.
-pub fn columns(
-    drawing: &mut Drawing,
+/// Draws a grid line and a label for each tick of a horizontal axis, and the axis title.
+pub fn vertical_grid(
+    drawing: &mut SvgDrawing,
     (axis, title): (&Axis, &str),
-    room: Room,
+    layout: ChartLayout,
     (left, right): (f64, f64),
     (top, bottom): (f64, f64),
     label: impl Fn(f64) -> String,
 ) {
-    for tick in axis.ticks(room.labels()) {
+    for tick in axis.ticks(layout.labels()) {
         let x = axis.at(tick);
         drawing.line("grid", (x, top), (x, bottom));
-        drawing.text("", (x, bottom + 18.0), Anchor::Middle, &label(tick));
+        drawing.text("", (x, bottom + 18.0), TextAnchor::Middle, &label(tick));
     }
     drawing.line("axis", (left, bottom), (right, bottom));
     let middle = f64::midpoint(left, right);
-    drawing.text("title", (middle, bottom + 37.0), Anchor::Middle, title);
+    drawing.text("title", (middle, bottom + 37.0), TextAnchor::Middle, title);
 }
 
-/// Two strokes through an axis that leaves something out.
-pub fn cut(drawing: &mut Drawing, (x, y): (f64, f64)) {
+/// Draws the break symbol on an axis that omits a range.
+pub fn axis_break(drawing: &mut SvgDrawing, (x, y): (f64, f64)) {
     for offset in [-2.5, 2.5] {
         drawing.line("cut", (x - 4.0 + offset, y + 5.0), (x + 4.0 + offset, y - 5.0));
     }
 }
 
-impl Display for Figure {
+impl Display for PageFigure {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        let Figure { title, caption, series, drawings: [wide, narrow], is_half, table } = self;
+        let PageFigure { title, caption, series, drawings: [wide, narrow], is_half, table } = self;
         let class = if *is_half { " class=\"half\"" } else { "" };
         writeln!(out, "<figure{class}><h2>{}</h2>", Escaped(title))?;
         if series.len() > 1 {
             out.write_str("<div class=\"legend\">")?;
             for Series { class, name, shape } in series {
-                let mut key = Drawing::new(30.0, 12.0);
+                let mut key = SvgDrawing::new(30.0, 12.0);
                 key.line(&format!("line {class}"), (0.0, 6.0), (30.0, 6.0));
                 key.mark(&format!("mark {class}"), *shape, (15.0, 6.0), "");
                 write!(
@@ -132,6 +132,6 @@ impl Display for Figure {
         out.write_str(&wide.svg("wide", title))?;
         out.write_str(&narrow.svg("narrow", title))?;
         writeln!(out, "<figcaption>{}</figcaption>", Escaped(caption))?;
-        writeln!(out, "<details><summary>The numbers</summary>{}</details></figure>", Html(table))
+        writeln!(out, "<details><summary>Data</summary>{}</details></figure>", Html(table))
     }
 }

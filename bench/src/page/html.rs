@@ -1,10 +1,10 @@
-//! The little HTML that a page needs: text that is safe between tags, and tables.
+//! HTML helpers: escaping and tables.
 
 use std::fmt::{self, Display, Formatter};
 
-use crate::Table;
+use crate::SummaryTable;
 
-/// A text as it may stand between tags and in attributes.
+/// Displays text escaped for HTML elements and attributes.
 pub struct Escaped<'a>(pub &'a str);
 
 impl Display for Escaped<'_> {
@@ -28,7 +28,7 @@ impl Display for Escaped<'_> {
 }
 
 /// Displays a table as HTML.
-pub struct Html<'a>(pub &'a Table);
+pub struct Html<'a>(pub &'a SummaryTable);
 
 impl Display for Html<'_> {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_text_becomes_a_tag() {
+    fn html_special_characters_are_escaped() {
         let escaped = |text| Escaped(text).to_string();
         assert_eq!(escaped("a < b & \"c\" > µ"), "a &lt; b &amp; &quot;c&quot; &gt; µ");
         assert_eq!(escaped("</table><script>"), "&lt;/table&gt;&lt;script&gt;");

@@ -1,36 +1,36 @@
-//! How the run went: throughput, failures, latency and staleness above each other on one axis of time, with what was done to
-//! the cluster behind them.
+//! The timeline chart: throughput, latency, staleness and failures on a shared time axis, with
+//! injected faults in the background.
 //!
-//! A long run has more seconds than a screen has room. Then neighbouring ones are added up (histograms, not percentiles), and
-//! behind the line a band goes from the lowest to the highest single row: a second that was bad is never averaged away.
+//! In a long run, adjacent rows are merged (as histograms, not percentiles). A band behind each
+//! line then spans the lowest to the highest individual row, so that a bad second stays visible.
 
 use super::{
-    axis::{Axis, Scale},
-    drawing::{Anchor, Drawing, Point},
-    figure::{Figure, READS, Room, WRITES, rungs},
+    axis::{Axis, AxisScale},
+    drawing::{SvgDrawing, SvgPoint, TextAnchor},
+    figure::{ChartLayout, PageFigure, READS, WRITES, horizontal_grid},
 };
 use crate::{
-    Report, Span, Table,
+    BenchReport, SummaryTable, TimelineSpan,
     format::{grouped, grouped_rate, milliseconds, percent, time},
 };
 
-/// One of the panels.
+/// One panel of the chart.
 struct Panel {
     title: &'static str,
-    /// What is drawn in it, and as which class.
-    lines: &'static [(&'static str, Value)],
-    scale: Scale,
+    /// The CSS class and the metric of each line.
+    lines: &'static [(&'static str, SpanMetric)],
+    scale: AxisScale,
     label: fn(f64) -> String,
 }
 
-/// What a line shows of a span; `None` where there is nothing to show.
-type Value = fn(&Span) -> Option<f64>;
+/// Computes the value of a line for a span, if it has one.
+type SpanMetric = fn(&TimelineSpan) -> Option<f64>;
 
 const PANELS: [Panel; 4] = [
     Panel {
         title: "operations per second",
         lines: &[("all", |span| Some(span.ops_per_s()))],
-        scale: Scale::Linear,
+        scale: AxisScale::Linear,
         label: thousands,
     },
     Panel {
@@ -39,19 +39,19 @@ const PANELS: [Panel; 4] = [
             ("reads", |span| span.reads.quantile_ms(0.99)),
             ("writes", |span| span.writes.quantile_ms(0.99)),
         ],
-        scale: Scale::Log,
+        scale: AxisScale::Log,
         label: |ms| time((ms * 1000.0).round() as u64),
     },
     Panel {
         title: "stale reads, %",
         lines: &[("stale", |span| span.stale_share().map(|share| share * 100.0))],
-        scale: Scale::Linear,
+        scale: AxisScale::Linear,
         label: |percent| format!("{percent}"),
     },
     Panel {
         title: "failed, %",
         lines: &[("failed", |span| span.failed_share().map(|share| share * 100.0))],
-        scale: Scale::Linear,
+        scale: AxisScale::Linear,
         label: |percent| format!("{percent}"),
     },
 ];
@@ -60,34 +60,35 @@ fn thousands(value: f64) -> String {
     if value >= 10_000.0 { format!("{}k", value / 1000.0) } else { grouped(value as u64) }
 }
 
-/// The figure; `None` if the report has no time line, or one of a single moment, or nothing but probes was sent.
-pub fn figure(report: &Report) -> Option<Figure> {
+/// Returns the chart, or `None` if the timeline has fewer than two rows or only probes were sent.
+pub fn figure(report: &BenchReport) -> Option<PageFigure> {
     if report.time_line.len() < 2 {
         return None;
     }
-    let step = report.spans_at_most(spans_max(Room::Wide))[0].seconds;
+    let step = report.spans_at_most(spans_max(ChartLayout::Wide))[0].seconds;
     let mut caption = match step {
-        ..=1.0 => "Each point is a second.".to_owned(),
+        ..=1.0 => "Each point is one second.".to_owned(),
         step => format!(
-            "Each point is {step} seconds, or more on a narrow screen; the band behind a line goes from the lowest to the highest single second."
+            "Each point is {step} seconds, or more on a narrow screen. The band behind a \
+                 line spans the lowest to the highest single second."
         ),
     };
     let rows = report.spans(1);
     let flat: Vec<&str> = PANELS.iter().filter(|it| it.is_flat(&rows)).map(|it| it.title).collect();
     if flat.len() == PANELS.len() {
-        return None; // only probes, and those have a figure of their own
+        return None; // probes have their own chart
     }
     if !flat.is_empty() {
-        caption += &format!(" At 0 all the time, and not drawn: {}.", flat.join("; "));
+        caption += &format!(" Not shown because always zero: {}.", flat.join("; "));
     }
     for (letter, fault) in letters().zip(&report.faults) {
         caption += &format!(" {letter}: {fault}.");
     }
-    Some(Figure {
-        title: "How the run went".into(),
+    Some(PageFigure {
+        title: "Results over time".into(),
         caption,
         series: vec![READS, WRITES],
-        drawings: [Room::Wide, Room::Narrow].map(|room| draw(report, room)),
+        drawings: [ChartLayout::Wide, ChartLayout::Narrow].map(|layout| draw(report, layout)),
         is_half: false,
         table: table(report),
     })
@@ -97,13 +98,13 @@ fn letters() -> impl Iterator<Item = char> {
     ('A'..='Z').cycle()
 }
 
-fn spans_max(room: Room) -> usize {
-    if room == Room::Narrow { 100 } else { 300 }
+fn spans_max(layout: ChartLayout) -> usize {
+    if layout == ChartLayout::Narrow { 100 } else { 300 }
 }
 
-fn table(report: &Report) -> Table {
+fn table(report: &BenchReport) -> SummaryTable {
     let p99 = |ms: Option<f64>| ms.map_or("-".to_owned(), milliseconds);
-    let row = |span: &Span| {
+    let row = |span: &TimelineSpan| {
         [
             format!("{} s", span.from_s),
             grouped_rate(span.ops_per_s()),
@@ -114,79 +115,80 @@ fn table(report: &Report) -> Table {
         ]
     };
     let spans = report.spans_at_most(60);
-    Table::new(
+    SummaryTable::new(
         ["from", "ops/s", "reads p99 ms", "writes p99 ms", "stale %", "failed"],
         spans.iter().map(row).collect(),
     )
 }
 
-fn draw(report: &Report, room: Room) -> Drawing {
-    let (width, each) = (room.width(), if room == Room::Narrow { 74.0 } else { 96.0 });
+fn draw(report: &BenchReport, layout: ChartLayout) -> SvgDrawing {
+    let (width, panel_height) =
+        (layout.width(), if layout == ChartLayout::Narrow { 74.0 } else { 96.0 });
     let (left, right, gap, top) = (58.0, width - 14.0, 30.0, 30.0);
     let rows = report.spans(1);
     let panels: Vec<&Panel> = PANELS.iter().filter(|panel| !panel.is_flat(&rows)).collect();
-    let bottom = top + (each + gap) * panels.len() as f64 - gap;
-    let mut drawing = Drawing::new(width, bottom + 30.0);
-    let x = Axis::new(Scale::Linear, (0.0, report.seconds.max(1.0)), (left, right));
+    let bottom = top + (panel_height + gap) * panels.len() as f64 - gap;
+    let mut drawing = SvgDrawing::new(width, bottom + 30.0);
+    let x = Axis::new(AxisScale::Linear, (0.0, report.seconds.max(1.0)), (left, right));
     for (letter, fault) in letters().zip(&report.faults) {
         let (from, to) = (x.at(fault.from_s), x.at(fault.to_s.unwrap_or(report.seconds)));
         let size = ((to - from).max(2.0), bottom - top + 18.0);
         drawing.bar("fault", (from, top - 18.0), size, &fault.to_string());
         let middle = (f64::midpoint(from, to), top - 22.0);
-        drawing.text("letter", middle, Anchor::Middle, &letter.to_string());
+        drawing.text("letter", middle, TextAnchor::Middle, &letter.to_string());
     }
-    let spans = report.spans_at_most(spans_max(room));
+    let spans = report.spans_at_most(spans_max(layout));
     for (index, panel) in panels.into_iter().enumerate() {
-        let above = top + (each + gap) * index as f64;
-        panel.draw(&mut drawing, &x, (left, right), (above, above + each), (&spans, &rows));
+        let above = top + (panel_height + gap) * index as f64;
+        panel.draw(&mut drawing, &x, (left, right), (above, above + panel_height), (&spans, &rows));
     }
-    for tick in x.ticks(room.labels()) {
+    for tick in x.ticks(layout.labels()) {
         let label =
             if tick >= 600.0 { format!("{} min", tick / 60.0) } else { format!("{tick} s") };
-        drawing.text("", (x.at(tick), bottom + 18.0), Anchor::Middle, &label);
+        drawing.text("", (x.at(tick), bottom + 18.0), TextAnchor::Middle, &label);
     }
     drawing
 }
 
 impl Panel {
-    /// Nothing of it ever happened.
-    fn is_flat(&self, rows: &[Span]) -> bool {
+    /// Returns true if all values are zero.
+    fn is_flat(&self, rows: &[TimelineSpan]) -> bool {
         self.lines.iter().all(|(_, value)| rows.iter().filter_map(value).all(|it| it == 0.0))
     }
 
     fn draw(
         &self,
-        drawing: &mut Drawing,
+        drawing: &mut SvgDrawing,
         x: &Axis,
         (left, right): (f64, f64),
         (top, bottom): (f64, f64),
-        (spans, rows): (&[Span], &[Span]),
+        (spans, rows): (&[TimelineSpan], &[TimelineSpan]),
     ) {
         let values = || self.lines.iter().flat_map(|(_, value)| rows.iter().filter_map(*value));
         let highest = values().fold(0.0, f64::max);
         let range = match self.scale {
-            Scale::Linear => (0.0, highest * 1.05),
+            AxisScale::Linear => (0.0, highest * 1.05),
             _ => {
                 let lowest = values().fold(f64::MAX, f64::min).clamp(0.001, highest.max(0.001));
                 (lowest / 1.2, highest.max(lowest) * 1.2)
             }
         };
         let y = Axis::new(self.scale, range, (bottom, top));
-        rungs(drawing, &y, 3, (left, right), self.label);
+        horizontal_grid(drawing, &y, 3, (left, right), self.label);
         drawing.line("axis", (left, bottom), (right, bottom));
-        drawing.text("title", (left, top - 6.0), Anchor::Start, self.title);
-        let middle = |span: &Span| x.at(span.from_s + span.seconds / 2.0);
+        drawing.text("title", (left, top - 6.0), TextAnchor::Start, self.title);
+        let middle = |span: &TimelineSpan| x.at(span.from_s + span.seconds / 2.0);
         for (class, value) in self.lines {
             let pieces = spans.chunk_by(|one, next| value(one).is_some() == value(next).is_some());
             for piece in pieces.filter(|piece| value(&piece[0]).is_some()) {
-                let line: Vec<Point> = (piece.iter())
+                let line: Vec<SvgPoint> = (piece.iter())
                     .filter_map(|span| Some((middle(span), y.at(value(span)?))))
                     .collect();
                 if rows.len() > spans.len() {
                     let [highest, lowest] = band(piece, rows, *value).map(|edge| {
                         let edge = piece.iter().zip(edge);
                         edge.map(|(span, value)| (middle(span), y.at(value)))
-                            .collect::<Vec<Point>>()
+                            .collect::<Vec<SvgPoint>>()
                     });
                     drawing.area(&format!("band {class}"), &highest, &lowest);
                 }
@@ -196,14 +198,15 @@ impl Panel {
     }
 }
 
-/// The highest and the lowest value of the rows in each span.
-fn band(spans: &[Span], rows: &[Span], value: Value) -> [Vec<f64>; 2] {
-    let of = |span: &Span| {
-        let within =
-            |row: &&Span| row.from_s >= span.from_s && row.from_s < span.from_s + span.seconds;
+/// Returns the highest and the lowest value of the rows in each span.
+fn band(spans: &[TimelineSpan], rows: &[TimelineSpan], value: SpanMetric) -> [Vec<f64>; 2] {
+    let range_of = |span: &TimelineSpan| {
+        let within = |row: &&TimelineSpan| {
+            row.from_s >= span.from_s && row.from_s < span.from_s + span.seconds
+        };
         let values = rows.iter().filter(within).filter_map(value);
         values.fold((0.0, f64::MAX), |(high, low), it| (f64::max(high, it), f64::min(low, it)))
     };
-    let (highest, lowest) = spans.iter().map(of).unzip();
+    let (highest, lowest) = spans.iter().map(range_of).unzip();
     [highest, lowest]
 }

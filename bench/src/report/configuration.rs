@@ -1,111 +1,115 @@
-//! What was asked for, as the report repeats it: defaults filled in, so that a figure can be read without the command.
+//! The settings of a run with defaults filled in, so that a report can be read without the command.
 
 use atoll_ring::{Quorum, QuorumRequest};
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
-use crate::{Arrivals, Distribution, Pace, Run, Through, Workload, load::bucket::Bucket};
+use crate::{
+    Arrivals, Distribution, LoadPace, ReadCoordinator, RunSettings, Workload,
+    load::bucket::BenchBucket,
+};
 
-/// A [`Run`] as it was carried out.
+/// The effective settings of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Configuration {
-    /// The form of the load. "closed": a worker sends its next operation when the last one is answered. "open":
-    /// operations are sent at a planned rate. "probes": there was none but them.
+    /// The load type. "closed": each worker sends its next operation when the previous one
+    /// completes. "open": operations are sent at a target rate. "probes": only probes are sent.
     pub load: String,
-    /// How long was to be measured, at most.
+    /// The maximum duration of the measurement.
     pub length_s: f64,
-    /// After how many operations it was to end before that; `None`: however many there were.
+    /// The number of operations after which the run ends, if limited.
     pub ops: Option<u64>,
-    /// How long the load ran before.
+    /// The duration of the warm-up.
     pub warmup_s: f64,
     /// Operations in flight in a closed loop; `None` in an open one.
     pub concurrency: Option<u32>,
-    /// Whether nobody chose that number.
+    /// True if the concurrency was not set explicitly.
     pub concurrency_is_default: bool,
     /// Arrivals per second in an open loop; `None` in a closed one.
     pub rate: Option<u32>,
-    /// How those were spread.
+    /// The distribution of arrivals in an open loop.
     pub arrivals: Option<Arrivals>,
-    /// Most operations that could be outstanding in an open loop.
+    /// The maximum number of outstanding operations in an open loop.
     pub outstanding_max: Option<u32>,
-    /// The bucket of all keys; `None`, and left out, if it is the one that every cluster has.
+    /// The bucket of all keys. Omitted for the default bucket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<String>,
-    /// Whether it is strong: then the levels below are a majority of its owners, and nobody chose them. Left out if not.
-    #[serde(default, skip_serializing_if = "is_not")]
+    /// True if the bucket is strong; the quorums below are then always a majority. Omitted if
+    /// false.
+    #[serde(default, skip_serializing_if = "is_false")]
     pub strong: bool,
     /// Connections to each node.
     pub connections: u32,
-    /// Keys there were.
+    /// The number of keys.
     pub keys: u32,
     /// The named workload that these settings match, if any.
     pub workload: Option<Workload>,
-    /// Bytes of a value, or of the smallest.
+    /// The value size in bytes, or the minimum if sizes vary.
     pub value_bytes: usize,
-    /// Bytes of the largest value; `None` if all were alike.
+    /// The maximum value size in bytes. `None` if all values have the same size.
     pub value_bytes_max: Option<usize>,
-    /// Share of operations that were reads.
+    /// The fraction of operations that are reads.
     pub read_ratio: f64,
-    /// Share that wrote a new key.
+    /// The fraction of operations that insert a new key.
     pub insert_ratio: f64,
-    /// Share that read a key and then replaced what they had found.
+    /// The fraction of operations that are read-modify-writes.
     pub rmw_ratio: f64,
-    /// How keys were drawn.
+    /// The key distribution.
     pub distribution: Distribution,
-    /// Owners taking part.
+    /// The number of replicas used.
     pub n: u8,
-    /// Answers a read needed.
+    /// The read quorum.
     pub r: u8,
-    /// Acks a write needed.
+    /// The write quorum.
     pub w: u8,
-    /// Of the r answers, those that had to be owners'.
+    /// The number of read responses that must come from owners.
     pub pr: u8,
-    /// Of the w acks, those that had to be owners'.
+    /// The number of write acknowledgments that must come from owners.
     pub pw: u8,
-    /// Of the w acks, those that had to be fsynced.
+    /// The number of write acknowledgments that must be fsynced.
     pub dw: u8,
-    /// Whether fallbacks could stand in for owners that were out of reach.
+    /// True if fallbacks could substitute for unreachable owners.
     pub sloppy: bool,
-    /// For one request.
+    /// The request timeout.
     pub timeout_ms: f64,
     /// Whether all keys were written beforehand.
     pub preload: bool,
-    /// Whether any worker wrote any key.
+    /// True if any worker could write any key.
     pub shared_keys: bool,
-    /// Who coordinated the reads.
-    pub through: Through,
-    /// Where chance began.
+    /// The choice of coordinator for reads.
+    pub through: ReadCoordinator,
+    /// The random seed.
     #[serde(deserialize_with = "number_or_text")]
     pub seed: u64,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes it so")]
-fn is_not(value: &bool) -> bool {
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
+fn is_false(value: &bool) -> bool {
     !*value
 }
 
-/// `atoll` prints integers beyond 2^53 as strings, and what it prints is read again.
+/// Accepts a number or a string, because `atoll` prints integers above 2^53 as strings.
 fn number_or_text<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
-    enum Either {
+    enum NumberOrText {
         Number(u64),
         Text(String),
     }
-    match Either::deserialize(from)? {
-        Either::Number(number) => Ok(number),
-        Either::Text(text) => text.parse().map_err(D::Error::custom),
+    match NumberOrText::deserialize(from)? {
+        NumberOrText::Number(number) => Ok(number),
+        NumberOrText::Text(text) => text.parse().map_err(D::Error::custom),
     }
 }
 
 impl Configuration {
-    pub(crate) fn new(run: &Run, bucket: Bucket) -> Configuration {
+    pub(crate) fn new(run: &RunSettings, bucket: BenchBucket) -> Configuration {
         let majority = QuorumRequest { sloppy: Some(false), ..QuorumRequest::default() };
         let levels = if bucket.is_strong { &majority } else { &run.quorum };
         let quorum = Quorum::new(levels, bucket.copies).expect("checked before the run");
         let (load, concurrency, open) = match run.pace {
             _ if run.is_without_load() => ("probes", None, None),
-            Pace::Closed(_) => ("closed", Some(run.sessions()), None),
-            Pace::Open(open) => ("open", None, Some(open)),
+            LoadPace::Closed(_) => ("closed", Some(run.sessions()), None),
+            LoadPace::Open(open) => ("open", None, Some(open)),
         };
         Configuration {
             load: load.into(),
@@ -113,7 +117,7 @@ impl Configuration {
             ops: run.ops,
             warmup_s: run.warmup.as_secs_f64(),
             concurrency,
-            concurrency_is_default: run.pace == Pace::Closed(None),
+            concurrency_is_default: run.pace == LoadPace::Closed(None),
             rate: open.map(|open| open.rate),
             arrivals: open.map(|open| open.arrivals),
             outstanding_max: open.map(|open| open.outstanding_max),
@@ -121,7 +125,7 @@ impl Configuration {
             strong: bucket.is_strong,
             connections: run.connections,
             keys: run.keys,
-            workload: Workload::of(run),
+            workload: Workload::detect(run),
             value_bytes: run.value_bytes,
             value_bytes_max: run.value_bytes_max,
             read_ratio: run.read_ratio,

@@ -1,41 +1,43 @@
-//! How often requests of a strong bucket were in each other's way.
+//! Contention statistics for a strong bucket.
 //!
-//! Its owners agree on one change after the other. So whoever has read a value and wants to replace it may find another one there,
-//! and a node that wants to coordinate a change may find that the owners listen to another node. Neither is a failure: the first is
-//! an answer, and the second costs time.
+//! The owners agree on one write at a time. A read-modify-write may therefore find that the value
+//! has changed, and a proposer may be preempted by another. Neither is a failure: the first is a
+//! valid response, and the second only adds latency.
 
 use atoll_client::Receipt;
 use serde::{Deserialize, Serialize};
 
-/// How often requests of a strong bucket were in each other's way.
+/// Counts of contended requests in a strong bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conflicts {
-    /// Read-modify-writes that changed nothing, because somebody else had changed the key since their read. They are neither among
-    /// the successes nor among the failures.
+    /// Read-modify-writes that had no effect because another client changed the key after their
+    /// read. They count as neither successes nor failures.
     pub conditions_not_met: u64,
-    /// Writes whose coordinator had to begin again, because the owners had promised a higher ballot to another one, or the ring had
-    /// changed.
-    pub writes_begun_again: u64,
-    /// Reads that took more than one round trip to the owners, because a change was under way or an owner was behind.
+    /// Writes that the proposer retried because the owners had promised a higher ballot or the ring
+    /// had changed.
+    pub writes_retried: u64,
+    /// Reads that took more than one round trip, because a write was in progress or an owner was
+    /// out of date.
     pub reads_prolonged: u64,
 }
 
 impl Conflicts {
-    /// A write was acknowledged.
-    pub(crate) fn wrote(&mut self, receipt: &Receipt) {
-        self.writes_begun_again += u64::from(round_trips(receipt) > ROUND_TRIPS_OF_A_WRITE);
+    /// Records an acknowledged write.
+    pub(crate) fn record_write(&mut self, receipt: &Receipt) {
+        self.writes_retried += u64::from(round_trips(receipt) > UNCONTENDED_WRITE_ROUND_TRIPS);
     }
 
-    /// A read was answered.
-    pub(crate) fn read(&mut self, receipt: &Receipt) {
+    /// Records a successful read.
+    pub(crate) fn record_read(&mut self, receipt: &Receipt) {
         self.reads_prolonged += u64::from(round_trips(receipt) > 1);
     }
 }
 
-/// 0 if the key is not strong.
+/// Returns the number of Paxos round trips, or 0 if the key is not strong.
 fn round_trips(receipt: &Receipt) -> u8 {
-    receipt.agreed.as_ref().map_or(0, |agreed| agreed.round_trips)
+    receipt.consensus.as_ref().map_or(0, |agreed| agreed.round_trips)
 }
 
-/// The most that a coordinator needs with whom nobody interferes: one for the promises, if it is new, and one for the value.
-const ROUND_TRIPS_OF_A_WRITE: u8 = 2;
+/// The most round trips of an uncontended write: one to prepare, for a new proposer, and one to
+/// accept.
+const UNCONTENDED_WRITE_ROUND_TRIPS: u8 = 2;

@@ -1,18 +1,20 @@
-//! What a run has left behind in the cluster.
+//! The result of the check for lost writes after a run.
 
 use serde::{Deserialize, Serialize};
 
-/// Acknowledged writes, looked for on all owners after the load had ended. `lost` and `came_back` must be 0.
+/// The result of looking up acknowledged writes on all owners after the load has ended. `lost` and
+/// `resurrected` must be 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Aftermath {
-    /// Keys that were looked at: a sample of those that the run has written.
+pub struct DurabilityCheckResult {
+    /// The number of keys checked, a sample of those that the run wrote.
     pub keys: u64,
-    /// Acknowledged writes that no owner knows.
+    /// Acknowledged writes that no owner has.
     pub lost: u64,
-    /// Values that are shown although a later acknowledged write had replaced them.
-    pub came_back: u64,
+    /// Values that were returned although a later acknowledged write had replaced them.
+    pub resurrected: u64,
     /// Keys that could not be read from all owners.
     pub unread: u64,
-    /// How long it took until every key was as it should be; `None` if that never came, and then the others say why.
+    /// The time until every key was correct. `None` if that did not happen; the other fields give
+    /// the reason.
     pub settled_s: Option<f64>,
 }

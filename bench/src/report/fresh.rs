@@ -1,30 +1,32 @@
-//! P(fresh | t): how likely a read that is sent t after the acknowledgement of a write shows that write; measured by probes, and
-//! predicted by a model.
+//! P(fresh | t): the probability that a read sent t after a write's acknowledgment returns that
+//! write, as measured by probes and as predicted by the model.
 
 use serde::{Deserialize, Serialize};
 
-/// Reads that were sent at chosen times after the acknowledgement of a write that nobody else followed.
+/// The results of probes: reads sent at fixed delays after the acknowledgment of a key's latest
+/// write.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Probes {
     /// Writes that were acknowledged and then read.
     pub writes: u64,
-    /// By time, ascending.
-    pub after: Vec<Probed>,
-    /// Probes without a result: the write or the read failed, or the answer could not be judged.
+    /// The results by delay, in ascending order.
+    pub after: Vec<ProbeDelayStats>,
+    /// Probes without a result, because the write or the read failed or the response could not be
+    /// checked.
     pub failed: u64,
-    /// Probes that were due and not begun, because too many were under way.
+    /// Probes that were not started because too many were in flight.
     pub skipped: u64,
-    /// Single probes, in the order in which they ended: the first thousand, and of the later ones those that were stale,
-    /// three times as many in all.
-    pub log: Vec<Probe>,
+    /// Individual probes in order of completion: the first 1000, then only stale ones, up to 3000
+    /// in total.
+    pub log: Vec<ProbeSample>,
 }
 
-/// The first probes of a run, all of which stand in its log.
+/// The number of initial probes that are always logged.
 const PROBES_LOGGED: usize = 1000;
 
 /// One write and the read after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Probe {
+pub struct ProbeSample {
     /// When the write was acknowledged, in microseconds since the measured time began.
     pub acked_us: u64,
     /// From then to the sending of the read, in microseconds.
@@ -33,61 +35,69 @@ pub struct Probe {
     pub written_by: u32,
     /// The node that coordinated the read.
     pub read_by: u32,
-    /// Whether the read showed the write.
+    /// True if the read returned the write.
     pub fresh: bool,
 }
 
-/// The probes of one distance in time.
+/// The results of the probes with one delay.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Probed {
-    /// From the acknowledgement to the sending of the read, in microseconds: what was planned.
+pub struct ProbeDelayStats {
+    /// The scheduled delay from the acknowledgment to the read, in microseconds.
     pub t_us: u64,
-    /// The same as it came out, the median: what a model is to be compared at. Never earlier, and later by as much as
-    /// the load generator was busy.
+    /// The median actual delay, which is used for comparison with the model. It is never below the
+    /// scheduled delay, and higher if the load generator was busy.
     pub sent_us: u64,
-    /// Reads that were answered and could be judged.
+    /// Reads that succeeded and could be checked.
     pub reads: u64,
-    /// Of those, reads that showed the write.
+    /// Checked reads that returned the write.
     pub fresh: u64,
-    /// Where the true share of fresh reads is, with a confidence of 95 %.
-    pub likely: Interval,
+    /// The 95 % confidence interval of the fraction of fresh reads.
+    pub confidence_interval: ConfidenceInterval,
 }
 
-/// Between which shares the truth lies, 0 to 1.
+/// A confidence interval for a fraction from 0 to 1.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Interval {
-    /// At least.
+pub struct ConfidenceInterval {
+    /// The lower bound.
     pub low: f64,
-    /// At most.
+    /// The upper bound.
     pub high: f64,
 }
 
-/// From when on a share of all reads is fresh.
+/// The delay from which a given fraction of reads is fresh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreshFrom {
-    /// The first probed time, in microseconds, from which on all reads together reached the share.
+    /// The smallest probed delay, in microseconds, such that the reads at this and all longer
+    /// delays reach the fraction.
     pub t_us: u64,
-    /// How many those were.
+    /// The number of those reads.
     pub reads: u64,
-    /// Whether they were enough to say so with a confidence of 95 %: for 99.9 %, some 3000 without a stale one.
+    /// True if there were enough reads for 95 % confidence. For 99.9 %, that takes about 3000 with
+    /// none stale.
     pub certain: bool,
 }
 
-impl Probed {
-    /// So many reads that were planned for `t_us` and sent at `sent_us`, and how many showed the write.
+impl ProbeDelayStats {
+    /// Creates the results for reads scheduled at `t_us` and sent at `sent_us`.
     #[must_use]
-    pub fn new(t_us: u64, sent_us: u64, reads: u64, fresh: u64) -> Probed {
-        Probed { t_us, sent_us, reads, fresh, likely: Interval::wilson(fresh, reads) }
+    pub fn new(t_us: u64, sent_us: u64, reads: u64, fresh: u64) -> ProbeDelayStats {
+        ProbeDelayStats {
+            t_us,
+            sent_us,
+            reads,
+            fresh,
+            confidence_interval: ConfidenceInterval::wilson(fresh, reads),
+        }
     }
 
-    /// The share of fresh reads; `None` of none.
+    /// Returns the fraction of fresh reads, or `None` if there were no reads.
     #[must_use]
     pub fn share(&self) -> Option<f64> {
         (self.reads > 0).then(|| self.fresh as f64 / self.reads as f64)
     }
 
-    /// The best that so many reads can show: if none of n was stale, more than 1 - 3/n is not certain ("rule of three").
-    /// This is where a chart puts a point that would else be at 100 %.
+    /// Returns the highest fraction that this sample size can establish: 1 - 3/n if none of n reads
+    /// was stale (the rule of three). Charts use it for points that would otherwise be at 100 %.
     #[must_use]
     pub fn ceiling(&self) -> f64 {
         ceiling(self.reads)
@@ -95,19 +105,20 @@ impl Probed {
 }
 
 impl Probes {
-    /// Adds to the log what belongs there.
-    pub(crate) fn logged(log: &mut Vec<Probe>, probe: Probe) {
+    /// Appends a probe to the log if the log's limits allow it.
+    pub(crate) fn append_to_log(log: &mut Vec<ProbeSample>, probe: ProbeSample) {
         if log.len() < PROBES_LOGGED || !probe.fresh && log.len() < 3 * PROBES_LOGGED {
             log.push(probe);
         }
     }
 
-    /// From when on this share of the reads was fresh; `None` if that never came.
+    /// Returns the delay from which `share` of the reads was fresh, or `None` if it was never
+    /// reached.
     #[must_use]
     pub fn fresh_from(&self, share: f64) -> Option<FreshFrom> {
         let (mut reads, mut fresh, mut found) = (0, 0, None);
         for probed in self.after.iter().rev().filter(|probed| probed.reads > 0) {
-            // what was stale at a later time must not hide behind many fresh reads at an earlier one
+            // Many fresh reads at one delay must not mask stale reads at a longer delay.
             if probed.fresh < probed.reads && probed.share() < Some(share) {
                 break;
             }
@@ -117,7 +128,7 @@ impl Probes {
             }
             let certain = match fresh == reads {
                 true => ceiling(reads) >= share,
-                false => Interval::wilson(fresh, reads).low >= share,
+                false => ConfidenceInterval::wilson(fresh, reads).low >= share,
             };
             found = Some(FreshFrom { t_us: probed.t_us, reads, certain });
         }
@@ -125,56 +136,57 @@ impl Probes {
     }
 }
 
-impl Interval {
-    /// The 95 % interval of a share of which `hits` of `of` were seen. (E. B. Wilson, Probable Inference, the Law of
-    /// Succession, and Statistical Inference, JASA 22, 1927.) Unlike the textbook's plus and minus it stays within 0 and
-    /// 1 and means something at 0 % and 100 %, which is where fresh reads are.
+impl ConfidenceInterval {
+    /// Returns the 95 % Wilson score interval for `hits` out of `trials`. (E. B. Wilson, Probable
+    /// Inference, the Law of Succession, and Statistical Inference, JASA 22, 1927.) Unlike the
+    /// normal approximation, it stays between 0 and 1 and is meaningful near 0 % and 100 %, where
+    /// freshness usually is.
     #[must_use]
-    pub fn wilson(hits: u64, of: u64) -> Interval {
-        if of == 0 {
-            return Interval { low: 0.0, high: 1.0 };
+    pub fn wilson(hits: u64, trials: u64) -> ConfidenceInterval {
+        if trials == 0 {
+            return ConfidenceInterval { low: 0.0, high: 1.0 };
         }
-        let (n, p) = (of as f64, hits as f64 / of as f64);
+        let (n, p) = (trials as f64, hits as f64 / trials as f64);
         let z2 = Z95 * Z95;
         let middle = p + z2 / (2.0 * n);
         let half = Z95 * (p * (1.0 - p) / n + z2 / (4.0 * n * n)).sqrt();
         let scale = 1.0 + z2 / n;
         let rounded = |share: f64| (share * 1e6).round() / 1e6;
-        Interval {
+        ConfidenceInterval {
             low: if hits == 0 { 0.0 } else { rounded((middle - half) / scale) },
-            high: if hits == of { 1.0 } else { rounded((middle + half) / scale) },
+            high: if hits == trials { 1.0 } else { rounded((middle + half) / scale) },
         }
     }
 }
 
-/// 95 % of a normal distribution lie within so many standard deviations.
+/// The z-score for a two-sided 95 % confidence interval.
 const Z95: f64 = 1.959_964;
 
 fn ceiling(reads: u64) -> f64 {
     (1.0 - 3.0 / reads as f64).max(0.0)
 }
 
-/// What a model of the cluster's latencies expects of the same settings.
+/// The latency model's prediction for the settings of the run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Prediction {
-    /// Where its latencies are from, in a few words: "measured by 3 nodes", "lnkd-disk".
+    /// The source of the model's latencies, such as "measured by 3 nodes" or "lnkd-disk".
     pub source: String,
     /// Expected p99 of reads in milliseconds.
     pub read_p99_ms: f64,
     /// Expected p99 of writes in milliseconds.
     pub write_p99_ms: f64,
-    /// By time, ascending: at the times of the probes if there were any.
-    pub after: Vec<Predicted>,
-    /// The root of the mean squared difference between predicted and measured shares, in points of a hundred; `None`
-    /// if nothing was measured beside it.
+    /// Predictions by ascending delay, at the probe delays if there were probes.
+    pub after: Vec<PredictedFreshness>,
+    /// The root mean square error between predicted and measured freshness, in percentage points.
+    /// `None` if there were no probes.
     pub rms_error_points: Option<f64>,
 }
 
-/// What is expected at one distance in time.
+/// The predicted freshness at one delay.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Predicted {
+pub struct PredictedFreshness {
     /// From the acknowledgement to the sending of the read, in microseconds.
     pub t_us: u64,
-    /// The share of reads that show the write, 0 to 1.
+    /// The fraction of reads that return the write, from 0 to 1.
     pub fresh: f64,
 }

@@ -1,18 +1,20 @@
-//! How long many operations took, in a form that can be added up.
+//! A latency histogram that can be serialized and merged.
 //!
-//! A percentile cannot be merged with another run's, counts can. In JSON it is a list of pairs, ascending:
+//! Percentiles of different runs cannot be merged, but counts can. The JSON form is an ascending
+//! list of pairs:
 //!
 //! ```text
 //!   [[1500, 12], [1502, 3], …]      12 operations took up to 1500 µs, 3 took up to 1502 µs
 //! ```
 //!
-//! The times are the upper edges of an HDR histogram's buckets, so that they are the right ones to a part in a hundred or a
-//! thousand, as the histogram was made; putting them into a histogram of as many digits gives the same histogram again.
+//! The times are the upper bounds of the buckets of an HDR histogram, accurate to 1 % or 0.1 %
+//! depending on its precision. Recording them in a histogram of the same precision reproduces the
+//! original.
 
 use hdrhistogram::{Counter, Histogram};
 use serde::{Deserialize, Serialize};
 
-/// Counts of operations by how long they took, in microseconds.
+/// Counts of operations by latency in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Latencies {
@@ -20,20 +22,20 @@ pub struct Latencies {
 }
 
 impl Latencies {
-    /// What a histogram of microseconds holds.
-    pub fn of<C: Counter>(micros: &Histogram<C>) -> Latencies {
+    /// Converts a histogram of microseconds.
+    pub fn from_histogram<C: Counter>(micros: &Histogram<C>) -> Latencies {
         let recorded = micros.iter_recorded();
         let counts =
             recorded.map(|it| (it.value_iterated_to(), it.count_at_value().as_u64())).collect();
         Latencies { counts }
     }
 
-    /// How many operations.
+    /// Returns the number of operations.
     pub fn total(&self) -> u64 {
         self.counts.iter().map(|(_, count)| count).sum()
     }
 
-    /// The time that this share of the operations did not exceed, in microseconds; `None` of nothing.
+    /// Returns the latency at a quantile in microseconds, or `None` if there are no operations.
     pub fn quantile(&self, share: f64) -> Option<u64> {
         let rank = ((self.total() as f64 * share).ceil() as u64).max(1);
         let mut up_to = 0;
@@ -44,9 +46,9 @@ impl Latencies {
         found.or(self.counts.last()).map(|(micros, _)| *micros)
     }
 
-    /// These and those.
+    /// Returns the sum of both histograms.
     #[must_use]
-    pub fn and(&self, other: &Latencies) -> Latencies {
+    pub fn merged(&self, other: &Latencies) -> Latencies {
         let mut sum = std::collections::BTreeMap::new();
         for (micros, count) in self.counts.iter().chain(&other.counts) {
             *sum.entry(*micros).or_default() += count;

@@ -1,14 +1,14 @@
-//! The machine we run on, and how much of it we use ourselves.
+//! Describes the local machine and this process's CPU usage.
 //!
-//! Read from `/proc` where there is one. What is not known is `None`, and printed as "n/a".
+//! Values are read from `/proc` if it exists. Unknown values are `None` and are printed as "n/a".
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// What a figure must be read with.
+/// The hardware and operating system of the load generator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Machine {
+pub struct MachineInfo {
     /// Cores that this process may use.
     pub cores: Option<usize>,
     /// The processor's name.
@@ -21,12 +21,12 @@ pub struct Machine {
     pub arch: String,
 }
 
-impl Machine {
-    /// This one.
-    pub fn this() -> Machine {
+impl MachineInfo {
+    /// Returns the description of the local machine.
+    pub fn detect() -> MachineInfo {
         let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let os = format!("{} {}", std::env::consts::OS, kernel.trim());
-        Machine {
+        MachineInfo {
             cores: std::thread::available_parallelism().ok().map(Into::into),
             processor: field("/proc/cpuinfo", "model name"),
             memory_bytes: field("/proc/meminfo", "MemTotal").and_then(|text| kibibytes(&text)),
@@ -36,17 +36,18 @@ impl Machine {
     }
 }
 
-/// CPU time of this process so far, user and system. To 10 ms.
+/// Returns the user and system CPU time of this process, with a resolution of 10 ms.
 pub fn cpu_time() -> Option<Duration> {
     ticks(&std::fs::read_to_string("/proc/self/stat").ok()?)
         .map(|ticks| Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
 }
 
-/// The unit of `/proc/PID/stat`. Part of Linux' interface to programs, and 100 on everything we build for.
+/// The time unit of `/proc/PID/stat`. It is part of the Linux ABI and is 100 on all supported
+/// targets.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// utime + stime: the 14th and 15th field. The second one is the program's name and may hold anything, so we count from
-/// its closing parenthesis.
+/// Returns utime + stime, fields 14 and 15. Field 2 is the program name and may contain any
+/// character, so fields are counted from its closing parenthesis.
 fn ticks(stat: &str) -> Option<u64> {
     let mut fields = stat[stat.rfind(')')? + 1..].split_ascii_whitespace();
     let user: u64 = fields.nth(11)?.parse().ok()?;
@@ -54,7 +55,7 @@ fn ticks(stat: &str) -> Option<u64> {
     Some(user + system)
 }
 
-/// What stands behind `name` and a colon in one of the files of `/proc`.
+/// Returns the value of a `name: value` line in a `/proc` file.
 fn field(path: &str, name: &str) -> Option<String> {
     let text = std::fs::read_to_string(path).ok()?;
     let line = text.lines().find(|line| line.starts_with(name))?;
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_time_is_read_behind_the_name() {
+    fn cpu_time_is_parsed_after_the_program_name() {
         let stat = "7 (a (b) c) R 1 2 3 4 5 6 7 8 9 10 140 23 0 0 20 0 1 0 9 9 9";
         assert_eq!(ticks(stat), Some(163));
         assert_eq!(ticks("7 (short) R 1 2"), None);

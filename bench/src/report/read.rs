@@ -1,91 +1,95 @@
-//! A report that was saved is read again: that of a run, or of a sweep.
+//! Reads the saved report of a run or a sweep.
 
 use std::io::{self, Read};
 
 use serde::Deserialize;
 
-use super::{Report, SCHEMA};
+use super::{BenchReport, SCHEMA};
 use crate::{SweepReport, sweep::table::SWEEP_SCHEMA};
 
-/// Why a document is no report that we can read.
+/// An error in reading a saved report.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadError {
-    /// It could not be read at all.
+pub enum ReportReadError {
+    /// An I/O error.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// Longer than any run makes it.
-    #[error("longer than {} MiB: no report of a run", BYTES_MAX >> 20)]
+    /// The input is larger than any report.
+    #[error("not a benchmark report: larger than {} MiB", BYTES_MAX >> 20)]
     TooLong,
-    /// Not JSON, or cut off.
-    #[error("no JSON document: {0}")]
-    NoJson(serde_json::Error),
-    /// JSON of something else.
-    #[error("it does not say what it is: a report has \"schema\": \"{SCHEMA}\"")]
+    /// The input is not JSON or is truncated.
+    #[error("invalid JSON: {0}")]
+    InvalidJson(serde_json::Error),
+    /// The JSON has no schema field.
+    #[error("not a benchmark report: missing \"schema\": \"{SCHEMA}\"")]
     NoSchema,
-    /// Another document of ours, or a report of another version.
-    #[error("it is {found}, and this program reads {SCHEMA}")]
-    OtherSchema {
-        /// What it says it is.
+    /// The input is another type of document, or a report of another version.
+    #[error("unsupported schema {found}; expected {SCHEMA}")]
+    UnsupportedSchema {
+        /// The schema that the document declares.
         found: String,
     },
-    /// It says it is a report, and something is missing or of another kind.
-    #[error("it is not what it says it is: {0}")]
-    OtherForm(serde_json::Error),
+    /// The schema is correct, but a field is missing or has the wrong type.
+    #[error("malformed benchmark report: {0}")]
+    Malformed(serde_json::Error),
 }
 
-/// An hour by the second takes about a tenth of it.
+/// The size limit. A one-hour run with a row per second takes about a tenth of it.
 const BYTES_MAX: u64 = 512 << 20;
 
-/// What can be saved and looked at again.
+/// A saved report.
 #[derive(Clone, Debug)]
-pub enum Saved {
-    /// By `bench run`.
-    Run(Box<Report>),
-    /// By `bench sweep`.
+pub enum SavedReport {
+    /// The report of `bench run`.
+    Run(Box<BenchReport>),
+    /// The report of `bench sweep`.
     Sweep(Box<SweepReport>),
 }
 
-impl Saved {
-    /// Reads it from a file or anything else.
+impl SavedReport {
+    /// Reads the report of a run or a sweep.
     ///
     /// # Errors
-    /// It is neither, or of another version. The error names what it is instead.
-    pub fn read(from: impl Read) -> Result<Saved, ReadError> {
+    /// Fails if the input is neither, or has another schema version.
+    pub fn read(from: impl Read) -> Result<SavedReport, ReportReadError> {
         let mut text = Vec::new();
         if from.take(BYTES_MAX + 1).read_to_end(&mut text)? as u64 > BYTES_MAX {
-            return Err(ReadError::TooLong);
+            return Err(ReportReadError::TooLong);
         }
-        let other_form = |error| ReadError::OtherForm(error);
+        let malformed = |error| ReportReadError::Malformed(error);
         match &schema(&text)?[..] {
-            SCHEMA => serde_json::from_slice(&text).map(Saved::Run).map_err(other_form),
-            SWEEP_SCHEMA => serde_json::from_slice(&text).map(Saved::Sweep).map_err(other_form),
-            found => Err(ReadError::OtherSchema { found: found.into() }),
+            SCHEMA => serde_json::from_slice(&text).map(SavedReport::Run).map_err(malformed),
+            SWEEP_SCHEMA => {
+                serde_json::from_slice(&text).map(SavedReport::Sweep).map_err(malformed)
+            }
+            found => Err(ReportReadError::UnsupportedSchema { found: found.into() }),
         }
     }
 }
 
-impl Report {
-    /// Reads what a run has saved, from a file or anything else.
+impl BenchReport {
+    /// Reads the report of a run.
     ///
     /// # Errors
-    /// It is no report of this [`SCHEMA`]. The error names what it is instead.
-    pub fn read(from: impl Read) -> Result<Report, ReadError> {
-        match Saved::read(from)? {
-            Saved::Run(report) => Ok(*report),
-            Saved::Sweep(sweep) => Err(ReadError::OtherSchema { found: sweep.schema }),
+    /// Fails if the input is not a report with this [`SCHEMA`].
+    pub fn read(from: impl Read) -> Result<BenchReport, ReportReadError> {
+        match SavedReport::read(from)? {
+            SavedReport::Run(report) => Ok(*report),
+            SavedReport::Sweep(sweep) => {
+                Err(ReportReadError::UnsupportedSchema { found: sweep.schema })
+            }
         }
     }
 }
 
-/// What a document says it is.
-fn schema(text: &[u8]) -> Result<String, ReadError> {
+/// Returns the schema that a document declares.
+fn schema(text: &[u8]) -> Result<String, ReportReadError> {
     #[derive(Deserialize)]
-    struct Named {
+    struct SchemaHeader {
         schema: Option<String>,
     }
-    match serde_json::from_slice::<Named>(text) {
-        Ok(Named { schema }) => schema.ok_or(ReadError::NoSchema),
-        Err(error) if error.is_data() => Err(ReadError::NoSchema),
-        Err(error) => Err(ReadError::NoJson(error)),
+    match serde_json::from_slice::<SchemaHeader>(text) {
+        Ok(SchemaHeader { schema }) => schema.ok_or(ReportReadError::NoSchema),
+        Err(error) if error.is_data() => Err(ReportReadError::NoSchema),
+        Err(error) => Err(ReportReadError::InvalidJson(error)),
     }
 }

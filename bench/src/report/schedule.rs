@@ -1,47 +1,52 @@
-//! How well an open loop kept its plan. The load generator accuses itself here, before anybody believes its latencies.
+//! Schedule adherence of an open loop. It shows whether the load generator distorted the latencies.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Latency, OpenLoop, load::measure::Measure};
+use crate::{Latency, OpenLoop, load::measure::LoadStats};
 
-/// How well an open loop kept its plan.
+/// Statistics on how closely an open loop followed its schedule.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Schedule {
+pub struct ScheduleStats {
     /// Operations that should have been sent in the measured time.
     pub arrivals: u64,
-    /// Those that were not sent, because too many were outstanding. They are in no other figure.
+    /// Operations that were not sent because too many were outstanding. They are in no other
+    /// statistic.
     pub skipped: u64,
-    /// The most that were outstanding.
+    /// The peak number of outstanding operations.
     pub outstanding_max: usize,
-    /// How much later than planned operations were sent.
+    /// The delay between the scheduled and the actual send time.
     pub slip_ms: Option<Latency>,
-    /// Whether that was more than [`SLIP_P99_MS_MAX`] at p99: then part of the latency is the load generator's own.
+    /// True if the p99 of that delay exceeds [`SLIP_P99_MS_MAX`]. The load generator then caused
+    /// part of the latency.
     pub slipped: bool,
-    /// What must be known to read the figures, one sentence each.
-    pub judgements: Vec<String>,
+    /// Warnings that affect how the results should be interpreted.
+    pub warnings: Vec<String>,
 }
 
-/// A load generator that sends later than this at p99 has not kept its plan.
+/// The p99 send delay above which the load generator counts as behind schedule.
 pub const SLIP_P99_MS_MAX: f64 = 1.0;
 
-impl Schedule {
-    pub(crate) fn new(settings: OpenLoop, measure: &Measure) -> Schedule {
-        let Measure { arrivals, skipped, outstanding_max, .. } = *measure;
-        let slip_ms = Latency::of(&measure.slip);
+impl ScheduleStats {
+    pub(crate) fn new(settings: OpenLoop, measure: &LoadStats) -> ScheduleStats {
+        let LoadStats { arrivals, skipped, outstanding_max, .. } = *measure;
+        let slip_ms = Latency::from_histogram(&measure.slip);
         let slipped = slip_ms.is_some_and(|slip| slip.p99 > SLIP_P99_MS_MAX);
-        let mut judgements = Vec::new();
+        let mut warnings = Vec::new();
         if skipped > 0 {
-            judgements.push(format!(
-                "{skipped} of {arrivals} arrivals were skipped because {} operations were outstanding: the cluster did not keep up, and the latencies are only of those that were sent",
+            warnings.push(format!(
+                "{skipped} of {arrivals} arrivals were skipped because {} operations were \
+                     outstanding; the cluster did not keep up, and the latencies cover only the \
+                     operations that were sent",
                 settings.outstanding_max,
             ));
         }
         if let Some(slip) = slip_ms.filter(|_| slipped) {
-            judgements.push(format!(
-                "the load generator itself was late, by {} ms at p99: that much of the latency is not the cluster's",
+            warnings.push(format!(
+                "the load generator sent operations late, by {} ms at p99; that part of the \
+                     latency is not caused by the cluster",
                 slip.p99,
             ));
         }
-        Schedule { arrivals, skipped, outstanding_max, slip_ms, slipped, judgements }
+        ScheduleStats { arrivals, skipped, outstanding_max, slip_ms, slipped, warnings }
     }
 }

@@ -1,4 +1,4 @@
-//! How a run went, second by second, and what was done to the cluster meanwhile.
+//! The timeline of a run: results per second, and injected faults.
 
 use std::fmt;
 
@@ -6,83 +6,88 @@ use serde::{Deserialize, Serialize};
 
 use crate::Latencies;
 
-/// One second of the measured time, or some seconds of a long run.
+/// One row of the timeline: one second, or several seconds in a long run.
 ///
-/// Runs of up to ten minutes have a row for each second. Longer ones have 300 to 600 rows, each of 2, 4, 8 or more seconds.
+/// Runs of up to ten minutes have a row for each second. Longer ones have 300 to 600 rows, each of
+/// 2, 4, 8 or more seconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Second {
-    /// Seconds since the measured time began; the row is about operations that began (in an open loop: should have begun)
-    /// within `lasts_s` from this moment on.
+pub struct TimelineRow {
+    /// The start of the row in seconds of measured time. The row covers operations that started (in
+    /// an open loop: were scheduled) within `duration_s` of it.
     pub at_s: u32,
-    /// How much time the row covers. The last one may be cut short by the end of the run. Rates are counts divided by this.
-    pub lasts_s: f64,
-    /// Reads that began in it.
-    pub reads: Moment,
-    /// Writes that began in it.
-    pub writes: Moment,
-    /// Of the reads, those that could be judged.
-    pub judged: u64,
-    /// Of those, the stale ones.
+    /// The duration of the row, which is the divisor for rates. The last row may be shorter.
+    pub duration_s: f64,
+    /// Reads that started in this row.
+    pub reads: IntervalOperations,
+    /// Writes that started in this row.
+    pub writes: IntervalOperations,
+    /// Reads that could be checked for staleness.
+    pub checked: u64,
+    /// Checked reads that were stale.
     pub stale: u64,
     /// Arrivals of an open loop that were not sent, because too many operations were outstanding.
     pub skipped: u64,
 }
 
-/// Reads or writes of one second.
+/// The reads or the writes of one timeline row.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Moment {
-    /// That failed.
+pub struct IntervalOperations {
+    /// The number of failed operations.
     pub failed: u64,
-    /// How long the users of the others waited, to a part in a hundred.
+    /// The latencies of successful operations, accurate to 1 %.
     pub latencies_us: Latencies,
 }
 
-/// Something that was done to the cluster on purpose.
+/// An injected fault and its duration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FaultBand {
-    /// Seconds since the measured time began.
+    /// The start, in seconds of measured time.
     pub from_s: f64,
-    /// When it was taken back; `None` if it was not, within the run.
+    /// The time at which it was healed, or `None` if it lasted until the end of the run.
     pub to_s: Option<f64>,
-    /// In the words of the command line: "partition n1,n2 n3,n4,n5".
-    pub what: String,
-    /// How long the owners disagreed afterwards; `None` if it was not over early enough to say anything.
-    pub agreement: Option<Agreement>,
+    /// The fault in command-line syntax, such as "partition n1,n2 n3,n4,n5".
+    pub description: String,
+    /// The convergence of the replicas afterward. `None` if the fault ended too late to measure it.
+    pub agreement: Option<FaultConvergence>,
 }
 
-/// What was found when a fault was over: keys that were written while it lasted, read from all their owners.
+/// Replica convergence after a fault, measured by reading keys written during it from all their
+/// owners.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Agreement {
-    /// Keys that were looked at, each once.
-    pub looked: u64,
-    /// Those of which an owner held less than another, or did not answer.
+pub struct FaultConvergence {
+    /// The number of keys checked, each once.
+    pub keys_checked: u64,
+    /// Keys for which an owner was out of date or did not respond.
     pub differed: u64,
-    /// Seconds after the fault from which on no key differed any more; `None` if the run was over before that was certain.
+    /// Seconds from the end of the fault until no key differed. `None` if the run ended before that
+    /// was established.
     pub after_s: Option<f64>,
 }
 
 impl fmt::Display for FaultBand {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FaultBand { from_s, to_s, what, agreement } = self;
+        let FaultBand { from_s, to_s, description, agreement } = self;
         let until = to_s.map_or("the end".to_owned(), |to_s| format!("{to_s:.1} s"));
-        write!(out, "{what}, from {from_s:.1} s to {until}")?;
+        write!(out, "{description}, from {from_s:.1} s to {until}")?;
         agreement.map_or(Ok(()), |agreement| write!(out, "; {agreement}"))
     }
 }
 
-impl fmt::Display for Agreement {
+impl fmt::Display for FaultConvergence {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Agreement { looked, differed, after_s } = self;
+        let FaultConvergence { keys_checked, differed, after_s } = self;
         match after_s {
             Some(after_s) => {
                 write!(
                     out,
-                    "its owners agreed {after_s:.2} s later; until then {differed} of {looked} keys differed"
+                    "replicas converged {after_s:.2} s later; until then {differed} of \
+                         {keys_checked} keys differed"
                 )
             }
             None => write!(
                 out,
-                "not enough of its keys were looked at to say when their owners agreed: {differed} of {looked} differed"
+                "too few keys were checked to determine when replicas converged: {differed} \
+                     of {keys_checked} differed"
             ),
         }
     }

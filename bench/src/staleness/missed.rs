@@ -1,17 +1,18 @@
-//! The writes that reads have missed: for how long that went on. Pure.
+//! Measures for how long acknowledged writes were missed by reads. Performs no I/O.
 //!
-//! Two questions, two times, both from acknowledgements to the sending of reads:
+//! There are two metrics, both measured from an acknowledgment to the send time of a read:
 //!
 //! ```text
 //!   ack of w1 ───────── ack of w2 ────── read, misses both
-//!       ├── out of date for ───────────────┤      what the read showed had been replaced so long ago
-//!                                                 (the least by which the cluster was behind)
+//!       ├── out of date for ───────────────┤      the age of the oldest missed write
+//!                                                 (a lower bound on replication lag)
 //!   ack of w ──── missed ─── missed ─── shown
-//!       ├── window of w ────────┤                 so long after its ack a write was last missed
+//!       ├── window of w ────────┤                 from the ack to the last read that missed it
 //! ```
 //!
-//! The second is the inconsistency window of D. Bermbach and S. Tai (Eventual Consistency: How soon is eventual?, MW4SOC
-//! 2011). Reads come when they come, so a window may have been longer than any read has seen; probes look on purpose.
+//! The second is the inconsistency window of D. Bermbach and S. Tai (Eventual Consistency: How soon
+//! is eventual?, MW4SOC 2011). Workload reads occur at arbitrary times, so the true window may be
+//! longer than observed. Probes sample it systematically.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -27,36 +28,36 @@ pub(crate) struct Miss {
     pub since_ack: Duration,
 }
 
-/// What reads have missed.
-pub(crate) struct Missed {
-    /// For how long what stale reads showed had been out of date, in microseconds.
+/// Statistics on the writes that reads missed.
+pub(crate) struct MissedWrites {
+    /// For each stale read, the age of the oldest write that it missed, in microseconds.
     pub out_of_date: Histogram<u64>,
     /// By key and write: the longest time after its ack at which it was missed.
     windows: BTreeMap<(u32, Dot), Duration>,
 }
 
-impl Missed {
-    /// Nothing was missed.
-    pub fn new() -> Missed {
-        Missed { out_of_date: micros(), windows: BTreeMap::new() }
+impl MissedWrites {
+    /// Creates empty statistics.
+    pub fn new() -> MissedWrites {
+        MissedWrites { out_of_date: micros(), windows: BTreeMap::new() }
     }
 
-    /// A read of this key has missed these writes; none if it was fresh.
+    /// Records the writes that a read of `key` missed. The list is empty for a fresh read.
     pub fn add(&mut self, key: u32, missed: Vec<Miss>) {
         if let Some(oldest) = missed.iter().map(|miss| miss.since_ack).max() {
             record(&mut self.out_of_date, oldest);
         }
         for Miss { dot, since_ack } in missed {
-            let followed = self.windows.len() < FOLLOWED_MAX;
+            let has_capacity = self.windows.len() < TRACKED_MAX;
             match self.windows.get_mut(&(key, dot.clone())) {
                 Some(window) => *window = since_ack.max(*window),
-                None if followed => drop(self.windows.insert((key, dot), since_ack)),
+                None if has_capacity => drop(self.windows.insert((key, dot), since_ack)),
                 None => {}
             }
         }
     }
 
-    /// The inconsistency windows of the writes that were missed at all, in microseconds.
+    /// Returns the inconsistency windows of all missed writes, in microseconds.
     pub fn windows(&self) -> Histogram<u64> {
         let mut windows = micros();
         self.windows.values().for_each(|window| record(&mut windows, *window));
@@ -64,19 +65,19 @@ impl Missed {
     }
 }
 
-/// Most missed writes whose windows are followed. Some 20 MiB; those that come later are left out.
-pub(crate) const FOLLOWED_MAX: usize = 1 << 18;
+/// The maximum number of missed writes tracked (about 20 MiB). Later ones are omitted.
+pub(crate) const TRACKED_MAX: usize = 1 << 18;
 
 #[cfg(test)]
 mod tests {
-    use atoll_antientropy::{Actor, Event};
+    use atoll_antientropy::{Actor, DotEvent};
 
     use super::*;
 
     /// Each read is (key, [(counter of the write, µs since its ack)]).
     #[test]
     fn a_window_ends_with_the_last_miss() {
-        let mut missed = Missed::new();
+        let mut missed = MissedWrites::new();
         for (key, misses) in [
             (1, vec![(1, 900), (2, 100)]),
             (1, vec![(2, 300)]),
@@ -85,7 +86,7 @@ mod tests {
             (2, vec![(2, 50)]), // another key's write
         ] {
             let miss = |(counter, micros)| Miss {
-                dot: Event::alone(Actor::new(1, 0), counter).dot(),
+                dot: DotEvent::single(Actor::new(1, 0), counter).dot(),
                 since_ack: Duration::from_micros(micros),
             };
             missed.add(key, misses.into_iter().map(miss).collect());

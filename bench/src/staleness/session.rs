@@ -1,7 +1,8 @@
-//! What one client is promised by its own past: it reads its own writes, and it never sees time run backwards. Pure.
+//! Checks the session guarantees of a single client. Performs no I/O.
 //!
-//! A **session** is one client that hands its requests to the cluster, whoever answers them. Four guarantees are watched
-//! (D. Terry et al., Session Guarantees for Weakly Consistent Replicated Data, PDIS 1994, section 3), each key for itself:
+//! A **session** is one client, whichever nodes serve its requests. Four guarantees are checked per
+//! key (D. Terry et al., Session Guarantees for Weakly Consistent Replicated Data, PDIS 1994,
+//! section 3):
 //!
 //! ```text
 //!                      covers the session's last          covers every value that an earlier read
@@ -10,152 +11,158 @@
 //!   a write            monotonic writes                   writes follow reads
 //! ```
 //!
-//! A write covers what its context does: that it replaces. What it does not cover stays beside it as a sibling, and another
-//! client may see the later one of the two without the earlier one. A writer that knows the context of its last put never
-//! does that; one that reads before it writes, as with shared keys, does it whenever that read was stale.
+//! A write supersedes what its context covers. Anything else remains as a sibling, and another
+//! client may then see the later write without the earlier one. This never happens to a writer that
+//! passes the context of its last put. A writer that reads first, as with shared keys, is affected
+//! whenever that read is stale.
 //!
-//! Judged by causality like everything here: a context covers a dot or it does not. The cluster promises neither by
-//! default; the figures say what an application that counted on them would have met.
+//! The checks use causality: a context either covers a dot or does not. The cluster provides none
+//! of these guarantees by default, so the results show what an application that relied on them
+//! would observe.
 //!
-//! Only what *had ended* when a read began is held against it: the session is asked at the beginning of a read, and
-//! told at the end. So operations of a session that overlap, as they do in an open loop, are not compared. A value that
-//! was missed stays expected until a read shows it or what replaced it, so each read counts that lags behind the past
-//! of its session, and not only the first one.
+//! An operation is checked only against operations that *finished* before it started. Overlapping
+//! operations of one session, which occur in an open loop, are not compared. A missed value remains
+//! required until a read covers it, so every lagging read counts as a violation, not only the
+//! first.
 //!
-//! **Bounds.** A session remembers the keys it wrote first and forgets the oldest, and the same for reads; the number is
-//! in the report. A forgotten key is not at stake. Forgetting never makes a violation.
+//! **Memory.** A session tracks a limited number of written keys and of read keys, and evicts the
+//! oldest first. The limit is in the report. An evicted key is not checked, so eviction never
+//! causes a false violation.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use atoll_antientropy::{Context, Dot};
+use atoll_antientropy::{CausalContext, Dot};
 use serde::{Deserialize, Serialize};
 
-/// One client's past, as far as it is remembered.
+/// The tracked history of one session.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct SessionHistory {
     /// The last acknowledged own write, by key.
-    written: Remembered<Dot>,
-    /// The newest values that reads have returned, by key: the siblings of the last read, and what it should have
-    /// shown.
-    returned: Remembered<VecDeque<Dot>>,
+    written: FifoMap<Dot>,
+    /// The values that later operations must cover, by key: the siblings of the last read, and any
+    /// that it missed.
+    returned: FifoMap<VecDeque<Dot>>,
 }
 
-/// What an operation that begins now must cover to please its session.
+/// The dots that an operation must cover to satisfy the session guarantees.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Expected {
+pub(crate) struct RequiredDots {
     written: Option<Dot>,
     returned: Vec<Dot>,
 }
 
-/// What an operation did to the two guarantees of its kind.
+/// The results of the two guarantees that apply to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Kept {
-    /// It covers the session's last write: read your writes, or monotonic writes.
-    pub own_write: Guarantee,
-    /// It covers what the session was shown: monotonic reads, or writes follow reads.
-    pub shown_before: Guarantee,
+pub(crate) struct SessionCheck {
+    /// Whether it covers the session's last write: read your writes, or monotonic writes.
+    pub own_write: GuaranteeOutcome,
+    /// Whether it covers the session's earlier reads: monotonic reads, or writes follow reads.
+    pub earlier_reads: GuaranteeOutcome,
 }
 
-/// One guarantee in the light of one operation.
+/// The result of checking one guarantee for one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Guarantee {
-    /// The session has no past with this key, or has forgotten it.
-    NotAtStake,
-    Kept,
+pub(crate) enum GuaranteeOutcome {
+    /// The session has no tracked history for this key.
+    NotApplicable,
+    Satisfied,
     Violated,
 }
 
-/// How often a guarantee could have been violated, and was.
+/// The number of checks and violations of a guarantee.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violations {
     /// Operations that could have violated it.
-    pub at_stake: u64,
-    /// Of those, the ones that did.
+    pub checked: u64,
+    /// Operations that violated it.
     pub violated: u64,
 }
 
-impl Session {
-    /// A client without a past, that will remember so many keys it wrote and as many it read.
-    pub fn new(keys_max: usize) -> Session {
-        Session { written: Remembered::new(keys_max), returned: Remembered::new(keys_max) }
+impl SessionHistory {
+    /// Creates a session that tracks up to `keys_max` written keys and as many read keys.
+    pub fn new(keys_max: usize) -> SessionHistory {
+        SessionHistory { written: FifoMap::new(keys_max), returned: FifoMap::new(keys_max) }
     }
 
-    /// The session's write was acknowledged.
+    /// Records an acknowledged write of the session.
     pub fn acked(&mut self, key: u32, dot: Dot) {
         *self.written.entry(key) = Some(dot);
     }
 
-    /// Freezes what an operation that begins now must cover. The old content of `expected` is gone, its room is used again.
-    pub fn expect(&self, key: u32, expected: &mut Expected) {
-        expected.written = self.written.of(key).cloned();
+    /// Overwrites `expected` with the dots that an operation starting now must cover, reusing its
+    /// buffer.
+    pub fn snapshot(&self, key: u32, expected: &mut RequiredDots) {
+        expected.written = self.written.get(key).cloned();
         expected.returned.clear();
-        expected.returned.extend(self.returned.of(key).into_iter().flatten().cloned());
+        expected.returned.extend(self.returned.get(key).into_iter().flatten().cloned());
     }
 
-    /// A read has ended: it returned the values of these dots, and `seen` is what it stands for.
-    pub fn read(&mut self, key: u32, seen: &Context, values: impl Iterator<Item = Dot>) {
+    /// Records a completed read with its context and the dots of its values.
+    pub fn read(&mut self, key: u32, context: &CausalContext, values: impl Iterator<Item = Dot>) {
         let returned = self.returned.entry(key).get_or_insert_default();
-        returned.retain(|dot| !seen.contains(dot));
+        returned.retain(|dot| !context.contains(dot));
         returned.extend(values);
         returned.drain(..returned.len().saturating_sub(VALUES_PER_KEY_MAX));
     }
 }
 
-impl Expected {
-    /// Judges an operation by the context that came back; an empty one for a key that the cluster does not know.
-    pub fn judge(&self, seen: &Context) -> Kept {
+impl RequiredDots {
+    /// Checks the context that an operation returned. Pass an empty context for a key that was not
+    /// found.
+    pub fn check(&self, context: &CausalContext) -> SessionCheck {
         let guarantee = |dots: &[Dot]| match dots {
-            [] => Guarantee::NotAtStake,
-            dots if dots.iter().all(|dot| seen.contains(dot)) => Guarantee::Kept,
-            _ => Guarantee::Violated,
+            [] => GuaranteeOutcome::NotApplicable,
+            dots if dots.iter().all(|dot| context.contains(dot)) => GuaranteeOutcome::Satisfied,
+            _ => GuaranteeOutcome::Violated,
         };
-        Kept {
+        SessionCheck {
             own_write: guarantee(self.written.as_slice()),
-            shown_before: guarantee(&self.returned),
+            earlier_reads: guarantee(&self.returned),
         }
     }
 }
 
 impl Violations {
-    /// Another read.
-    pub(crate) fn add(&mut self, guarantee: Guarantee) {
-        self.at_stake += u64::from(guarantee != Guarantee::NotAtStake);
-        self.violated += u64::from(guarantee == Guarantee::Violated);
+    /// Counts the result of one check.
+    pub(crate) fn add(&mut self, guarantee: GuaranteeOutcome) {
+        self.checked += u64::from(guarantee != GuaranteeOutcome::NotApplicable);
+        self.violated += u64::from(guarantee == GuaranteeOutcome::Violated);
     }
 }
 
-/// How many keys each of so many sessions remembers, for writes and for reads each.
+/// Returns the number of keys that each session tracks, separately for writes and reads.
 pub(crate) fn keys_max(sessions: u32) -> usize {
     (KEYS_MAX / sessions.max(1) as usize).clamp(KEYS_PER_SESSION_MIN, KEYS_PER_SESSION_MAX)
 }
 
-/// Keys that all sessions together remember, if each may have [`KEYS_PER_SESSION_MIN`]. Some 20 MiB.
+/// The total budget of tracked keys (about 20 MiB), exceeded only to give each session
+/// [`KEYS_PER_SESSION_MIN`].
 const KEYS_MAX: usize = 64 << 10;
-/// More would rarely be met again.
+/// Further keys would rarely be accessed again.
 const KEYS_PER_SESSION_MAX: usize = 1024;
 const KEYS_PER_SESSION_MIN: usize = 16;
 
-/// Values of one key that a session remembers. More are siblings of siblings; the oldest are forgotten.
+/// The maximum number of values tracked per key. The oldest are evicted.
 const VALUES_PER_KEY_MAX: usize = 8;
 
-/// By key, at most so many; the key that came first goes first.
+/// A map with a limited number of keys and FIFO eviction.
 #[derive(Debug)]
-struct Remembered<T> {
+struct FifoMap<T> {
     by_key: BTreeMap<u32, Option<T>>,
     arrival: VecDeque<u32>,
     keys_max: usize,
 }
 
-impl<T> Remembered<T> {
-    fn new(keys_max: usize) -> Remembered<T> {
-        Remembered { by_key: BTreeMap::new(), arrival: VecDeque::new(), keys_max }
+impl<T> FifoMap<T> {
+    fn new(keys_max: usize) -> FifoMap<T> {
+        FifoMap { by_key: BTreeMap::new(), arrival: VecDeque::new(), keys_max }
     }
 
-    fn of(&self, key: u32) -> Option<&T> {
+    fn get(&self, key: u32) -> Option<&T> {
         self.by_key.get(&key).and_then(Option::as_ref)
     }
 
-    /// The place of a key, made if there is none.
+    /// Returns the entry of a key, creating it if needed.
     fn entry(&mut self, key: u32) -> &mut Option<T> {
         if !self.by_key.contains_key(&key) {
             if self.arrival.len() == self.keys_max
@@ -171,13 +178,13 @@ impl<T> Remembered<T> {
 
 #[cfg(test)]
 mod tests {
-    use atoll_antientropy::{Actor, Event};
+    use atoll_antientropy::{Actor, DotEvent};
 
     use super::*;
-    use Guarantee::{Kept as Held, NotAtStake, Violated};
+    use GuaranteeOutcome::{NotApplicable, Satisfied as Upheld, Violated};
 
-    /// One session's life with one key, in the words of a script. Values and contexts are names of dots; a read returns
-    /// its first word's values (joined by `+`) and stands for all words:
+    /// Runs a script for one session and one key. A read returns the values in its first argument
+    /// (joined by `+`), and its context covers all its arguments:
     ///
     /// ```text
     ///   acked a1           an own write is acknowledged
@@ -186,26 +193,26 @@ mod tests {
     /// ```
     ///
     /// Expected: (read your writes, monotonic reads) of each read.
-    fn check(script: &str, expected: &[(Guarantee, Guarantee)]) {
-        let (mut session, mut asked) = (Session::new(4), Expected::default());
+    fn check(script: &str, expected: &[(GuaranteeOutcome, GuaranteeOutcome)]) {
+        let (mut session, mut required) = (SessionHistory::new(4), RequiredDots::default());
         let mut found = Vec::new();
         for line in script.split(';').map(str::trim) {
-            let words: Vec<&str> = line.split(' ').collect();
-            if matches!(words[0], "read" | "begin") {
-                session.expect(0, &mut asked);
+            let tokens: Vec<&str> = line.split(' ').collect();
+            if matches!(tokens[0], "read" | "begin") {
+                session.snapshot(0, &mut required);
             }
-            match words[..] {
+            match tokens[..] {
                 ["acked", own] => session.acked(0, event(own).dot()),
                 ["begin"] => {}
                 ["read" | "end", values, ref more @ ..] => {
-                    let values: Vec<Event> =
+                    let values: Vec<DotEvent> =
                         values.split('+').filter(|name| *name != "-").map(event).collect();
-                    let mut seen = Context::new();
+                    let mut seen = CausalContext::new();
                     values.iter().for_each(|event| seen.add(event));
                     more.iter().for_each(|name| seen.add(&event(name)));
-                    let kept = asked.judge(&seen);
-                    found.push((kept.own_write, kept.shown_before));
-                    session.read(0, &seen, values.iter().map(Event::dot));
+                    let result = required.check(&seen);
+                    found.push((result.own_write, result.earlier_reads));
+                    session.read(0, &seen, values.iter().map(DotEvent::dot));
                 }
                 _ => panic!("no such step: {line}"),
             }
@@ -213,99 +220,102 @@ mod tests {
         assert_eq!(found, expected, "{script}");
     }
 
-    fn event(name: &str) -> Event {
+    fn event(name: &str) -> DotEvent {
         let node = u32::from(name.as_bytes()[0] - b'a' + 1);
-        Event::alone(Actor::new(node, 0), name[1..].parse().expect("a number"))
+        DotEvent::single(Actor::new(node, 0), name[1..].parse().expect("a number"))
     }
 
-    /// Who has done nothing cannot be disappointed; nor by what another session has written.
     #[test]
-    fn without_a_past_nothing_is_at_stake() {
-        check("read -", &[(NotAtStake, NotAtStake)]);
-        check("read a1", &[(NotAtStake, NotAtStake)]);
-        check("read -; read a1", &[(NotAtStake, NotAtStake); 2]);
+    fn session_without_history_has_nothing_to_check() {
+        check("read -", &[(NotApplicable, NotApplicable)]);
+        check("read a1", &[(NotApplicable, NotApplicable)]);
+        check("read -; read a1", &[(NotApplicable, NotApplicable); 2]);
     }
 
-    /// The own write may be shown or replaced, but not be missing.
+    /// The session's write may be returned or superseded, but must not be missing.
     #[test]
     fn own_writes_must_be_covered() {
-        check("acked a1; read a1", &[(Held, NotAtStake)]);
-        check("acked a1; read b1 a1", &[(Held, NotAtStake)]);
-        check("acked a1; read -", &[(Violated, NotAtStake)]);
-        check("acked a1; read b1", &[(Violated, NotAtStake)]);
-        check("acked a1; acked a2; read a1", &[(Violated, NotAtStake)]);
+        check("acked a1; read a1", &[(Upheld, NotApplicable)]);
+        check("acked a1; read b1 a1", &[(Upheld, NotApplicable)]);
+        check("acked a1; read -", &[(Violated, NotApplicable)]);
+        check("acked a1; read b1", &[(Violated, NotApplicable)]);
+        check("acked a1; acked a2; read a1", &[(Violated, NotApplicable)]);
     }
 
-    /// What one read has returned, the next one covers; also if it was a sibling of what comes next.
+    /// A read must cover everything that the previous read returned, including siblings.
     #[test]
-    fn reads_must_not_go_back() {
-        check("read a1; read a1", &[(NotAtStake, NotAtStake), (NotAtStake, Held)]);
-        check("read a1; read b1 a1", &[(NotAtStake, NotAtStake), (NotAtStake, Held)]);
-        check("read a2 a1; read a1", &[(NotAtStake, NotAtStake), (NotAtStake, Violated)]);
-        check("read a1+b1; read a1", &[(NotAtStake, NotAtStake), (NotAtStake, Violated)]);
-        check("read a1; read -", &[(NotAtStake, NotAtStake), (NotAtStake, Violated)]);
+    fn read_must_cover_earlier_reads() {
+        check("read a1; read a1", &[(NotApplicable, NotApplicable), (NotApplicable, Upheld)]);
+        check("read a1; read b1 a1", &[(NotApplicable, NotApplicable), (NotApplicable, Upheld)]);
+        check("read a2 a1; read a1", &[(NotApplicable, NotApplicable), (NotApplicable, Violated)]);
+        check("read a1+b1; read a1", &[(NotApplicable, NotApplicable), (NotApplicable, Violated)]);
+        check("read a1; read -", &[(NotApplicable, NotApplicable), (NotApplicable, Violated)]);
     }
 
     /// A value that was missed stays expected until it is covered.
     #[test]
-    fn a_second_step_back_counts_too() {
+    fn repeated_regression_counts_as_a_violation_each_time() {
         check(
             "read a2 a1; read a1; read a1; read a2 a1; read a2 a1",
             &[
-                (NotAtStake, NotAtStake),
-                (NotAtStake, Violated),
-                (NotAtStake, Violated),
-                (NotAtStake, Held),
-                (NotAtStake, Held),
+                (NotApplicable, NotApplicable),
+                (NotApplicable, Violated),
+                (NotApplicable, Violated),
+                (NotApplicable, Upheld),
+                (NotApplicable, Upheld),
             ],
         );
     }
 
-    /// What ends while a read is under way is not held against it, and is against the next one.
+    /// A write that finishes during a read is required only of the next read.
     #[test]
     fn overlapping_operations_are_not_compared() {
         check(
             "begin; acked a1; end -; read -",
-            &[(NotAtStake, NotAtStake), (Violated, NotAtStake)],
+            &[(NotApplicable, NotApplicable), (Violated, NotApplicable)],
         );
     }
 
-    /// Two reads at the same time, the later value first: neither is judged by the other, and the next read must cover
-    /// both.
+    /// Two concurrent reads finish with the newer value first. Neither is checked against the
+    /// other, and the next read must cover both.
     #[test]
     fn overlapping_reads_may_end_in_any_order() {
-        let mut session = Session::new(4);
-        let (mut first, mut second) = (Expected::default(), Expected::default());
-        session.expect(0, &mut first);
-        session.expect(0, &mut second);
-        let (mut old, mut new) = (Context::new(), Context::new());
+        let mut session = SessionHistory::new(4);
+        let (mut first, mut second) = (RequiredDots::default(), RequiredDots::default());
+        session.snapshot(0, &mut first);
+        session.snapshot(0, &mut second);
+        let (mut old, mut new) = (CausalContext::new(), CausalContext::new());
         old.add(&event("a1"));
         new.add(&event("a1"));
         new.add(&event("a2"));
         for (expected, seen, value) in [(second, &new, "a2"), (first, &old, "a1")] {
-            assert_eq!(expected.judge(seen).shown_before, NotAtStake);
+            assert_eq!(expected.check(seen).earlier_reads, NotApplicable);
             session.read(0, seen, [event(value).dot()].into_iter());
         }
-        let mut third = Expected::default();
-        session.expect(0, &mut third);
-        assert_eq!(third.judge(&old).shown_before, Violated);
-        assert_eq!(third.judge(&new).shown_before, Held);
+        let mut third = RequiredDots::default();
+        session.snapshot(0, &mut third);
+        assert_eq!(third.check(&old).earlier_reads, Violated);
+        assert_eq!(third.check(&new).earlier_reads, Upheld);
     }
 
-    /// Past the bound the key that came first is forgotten: no longer at stake, and no violation.
+    /// Beyond the limit the oldest key is evicted and no longer checked.
     #[test]
     fn memory_is_bounded() {
-        let mut session = Session::new(4);
+        let mut session = SessionHistory::new(4);
         for key in 0..1000 {
             session.acked(key, event("a1").dot());
-            session.read(key, &Context::new(), (1..100).map(|n| event(&format!("b{n}")).dot()));
+            session.read(
+                key,
+                &CausalContext::new(),
+                (1..100).map(|n| event(&format!("b{n}")).dot()),
+            );
         }
         assert_eq!((session.written.by_key.len(), session.returned.by_key.len()), (4, 4));
-        let mut expected = Expected::default();
-        for (key, guarantee) in [(0, NotAtStake), (995, NotAtStake), (996, Violated)] {
-            session.expect(key, &mut expected);
-            let kept = expected.judge(&Context::new());
-            assert_eq!((kept.own_write, kept.shown_before), (guarantee, guarantee));
+        let mut expected = RequiredDots::default();
+        for (key, guarantee) in [(0, NotApplicable), (995, NotApplicable), (996, Violated)] {
+            session.snapshot(key, &mut expected);
+            let result = expected.check(&CausalContext::new());
+            assert_eq!((result.own_write, result.earlier_reads), (guarantee, guarantee));
         }
         assert_eq!(expected.returned.len(), VALUES_PER_KEY_MAX);
         for (sessions, keys) in [(1, 1024), (64, 1024), (1000, 65), (10_000, 16)] {

@@ -1,137 +1,139 @@
-//! What the probes found: how likely a read shows a write, by the time since its acknowledgement. And whether all is there in
-//! the end.
+//! Summarizes the probe results, the prediction and the durability check.
 
-use super::{Block, Table};
+use super::{SummaryBlock, SummaryTable};
 use crate::{
-    Aftermath, Predicted, Prediction, Probed, Probes, Report,
+    BenchReport, DurabilityCheckResult, PredictedFreshness, Prediction, ProbeDelayStats, Probes,
     format::{fresh_percent, grouped, time},
 };
 
 /// Returns the result of the probes, with a table up to the last stale one, and the prediction.
-pub fn blocks(report: &Report) -> Vec<Block> {
+pub fn blocks(report: &BenchReport) -> Vec<SummaryBlock> {
     let expected = report.prediction.as_ref();
     let mut blocks = Vec::new();
     if let Some(found) = &report.probes {
-        let headings = ["read after the ack", "reads", "fresh %", "surely within %", "expected %"];
+        let headings = ["delay after ack", "reads", "fresh %", "95 % interval", "predicted %"];
         let columns = if expected.is_some() { 5 } else { 4 };
-        let table = Table {
+        let table = SummaryTable {
             headings: headings.into_iter().take(columns).map(str::to_owned).collect(),
             rows: rows(&found.after, expected.map_or(&[], |expected| &expected.after)),
         };
-        blocks.extend([Block::Text(verdict(found)), Block::Table(table)]);
+        blocks.extend([SummaryBlock::Text(verdict(found)), SummaryBlock::SummaryTable(table)]);
     }
-    blocks.extend(expected.map(prediction).map(Block::Text));
+    blocks.extend(expected.map(prediction).map(SummaryBlock::Text));
     blocks
 }
 
-/// What the model expected, and how far off it was if somebody has looked: one line.
+/// Describes the prediction in one line, with its error if there were probes.
 fn prediction(expected: &Prediction) -> String {
     let Prediction { source, read_p99_ms, write_p99_ms, after, rms_error_points } = expected;
-    let latencies = format!("p99 of reads {read_p99_ms:.1} ms, of writes {write_p99_ms:.1} ms");
-    let of_fresh = match (rms_error_points, after.first()) {
+    let latencies = format!("read p99 {read_p99_ms:.1} ms, write p99 {write_p99_ms:.1} ms");
+    let freshness = match (rms_error_points, after.first()) {
         (Some(points), _) => {
-            format!("its shares of fresh reads are off by {points:.1} points (RMS)")
+            format!("RMS error of predicted freshness {points:.1} percentage points")
         }
-        (None, None) => return format!("expected ({source}): {latencies}"),
-        (None, Some(at_once)) => {
-            let most = after.iter().find(|it| it.fresh >= 0.999);
+        (None, None) => return format!("predicted ({source}): {latencies}"),
+        (None, Some(immediate)) => {
+            let three_nines = after.iter().find(|it| it.fresh >= 0.999);
             let from =
-                most.map_or(String::new(), |it| format!(", 99.9 % from {} on", time(it.t_us)));
-            format!("{:.2} % of reads fresh at once{from}; --probe looks", at_once.fresh * 100.0)
+                three_nines.map_or(String::new(), |it| format!(", 99.9 % after {}", time(it.t_us)));
+            format!(
+                "{:.2} % of reads fresh immediately{from}; use --probe to measure",
+                immediate.fresh * 100.0
+            )
         }
     };
-    format!("expected ({source}): {latencies}; {of_fresh}")
+    format!("predicted ({source}): {latencies}; {freshness}")
 }
 
-/// Whether anything was lost.
-pub fn aftermath(found: &Aftermath) -> String {
-    let Aftermath { keys, lost, came_back, unread, settled_s } = *found;
+/// Describes the result of the durability check.
+pub fn durability_check(found: &DurabilityCheckResult) -> String {
+    let DurabilityCheckResult { keys, lost, resurrected, unread, settled_s } = *found;
     if let Some(settled_s) = settled_s {
         return format!(
-            "aftermath: all owners of {} keys together know every acknowledged write, and none that was replaced came back \
-             ({settled_s:.1} s after the load)",
+            "durability check: no lost or resurrected writes in {} keys (converged \
+                 {settled_s:.1} s after the load)",
             grouped(keys)
         );
     }
     format!(
-        "the cluster did not become quiet after the load: of {} keys, {} acknowledged writes are on no owner, {} that were \
-         replaced are shown again, {} keys could not be read from all owners",
+        "durability check failed: in {} keys, {} acknowledged writes were lost, {} \
+             overwritten values were resurrected, and {} keys could not be read from all owners",
         grouped(keys),
         grouped(lost),
-        grouped(came_back),
+        grouped(resurrected),
         grouped(unread),
     )
 }
 
 fn verdict(found: &Probes) -> String {
     let stale: u64 = found.after.iter().map(|probed| probed.reads - probed.fresh).sum();
-    let mut said = match (found.writes, stale) {
-        (0, _) => "probes: none came back".to_owned(),
+    let mut text = match (found.writes, stale) {
+        (0, _) => "probes: none completed".to_owned(),
         (writes, 0) => {
             return format!(
-                "probes: all {} reads showed the write before them, however soon they came: over {:.2} % are fresh, at \
-                 95 % confidence{}",
+                "probes: all {} reads returned the preceding write at every delay; over \
+                     {:.2} % are fresh with 95 % confidence{}",
                 grouped(writes),
-                Probed::new(0, 0, writes, writes).ceiling() * 100.0,
+                ProbeDelayStats::new(0, 0, writes, writes).ceiling() * 100.0,
                 unanswered(found),
             );
         }
         (writes, stale) => format!(
-            "probes: {} of {} reads missed the write before them",
+            "probes: {} of {} reads missed the preceding write",
             grouped(stale),
             grouped(writes)
         ),
     };
     match found.fresh_from(0.999) {
         Some(from) if from.certain => {
-            said += &format!("; 99.9 % are fresh from {} on", time(from.t_us));
+            text += &format!("; 99.9 % are fresh after {}", time(from.t_us));
         }
         Some(from) => {
-            said += &format!(
-                "; 99.9 % were fresh from {} on, of only {}",
+            text += &format!(
+                "; 99.9 % were fresh after {}, based on only {} reads",
                 time(from.t_us),
                 grouped(from.reads),
             );
         }
-        None if found.writes > 0 => said += "; 99.9 % were fresh at none of these times",
+        None if found.writes > 0 => text += "; 99.9 % freshness was not reached at any delay",
         None => {}
     }
-    said + &unanswered(found)
+    text + &unanswered(found)
 }
 
 fn unanswered(found: &Probes) -> String {
-    let said = [(found.failed, "failed"), (found.skipped, "skipped")]
+    let text = [(found.failed, "failed"), (found.skipped, "skipped")]
         .into_iter()
         .filter(|(count, _)| *count > 0)
-        .map(|(count, what)| format!("; {} {what}", grouped(count)));
-    said.collect()
+        .map(|(count, label)| format!("; {} {label}", grouped(count)));
+    text.collect()
 }
 
-/// One row per time up to the last stale read, and one for all that came later.
-fn rows(after: &[Probed], expected: &[Predicted]) -> Vec<Vec<String>> {
-    let seen: Vec<&Probed> = after.iter().filter(|probed| probed.reads > 0).collect();
-    let Some(last_stale) = seen.iter().rposition(|probed| probed.fresh < probed.reads) else {
+/// Returns one row per delay up to the last stale read, and one row for all longer delays.
+fn rows(after: &[ProbeDelayStats], expected: &[PredictedFreshness]) -> Vec<Vec<String>> {
+    let sampled: Vec<&ProbeDelayStats> = after.iter().filter(|probed| probed.reads > 0).collect();
+    let Some(last_stale) = sampled.iter().rposition(|probed| probed.fresh < probed.reads) else {
         return Vec::new();
     };
-    let (shown, later) = seen.split_at(last_stale + 1);
-    let row = |name: String, probed: &Probed| {
-        let likely = probed.likely;
+    let (listed, later) = sampled.split_at(last_stale + 1);
+    let row = |name: String, probed: &ProbeDelayStats| {
+        let interval = probed.confidence_interval;
         let mut row = vec![
             name,
             grouped(probed.reads),
             fresh_percent(probed.reads, probed.fresh),
-            format!("{:.1} to {:.1}", likely.low * 100.0, likely.high * 100.0),
+            format!("{:.1} to {:.1}", interval.low * 100.0, interval.high * 100.0),
         ];
         let expected = expected.iter().find(|expected| expected.t_us == probed.t_us);
         row.extend(expected.map(|expected| format!("{:.1}", expected.fresh * 100.0)));
         row
     };
     let mut rows: Vec<Vec<String>> =
-        shown.iter().map(|probed| row(time(probed.t_us), probed)).collect();
+        listed.iter().map(|probed| row(time(probed.t_us), probed)).collect();
     if let Some(first) = later.first() {
         let reads = later.iter().map(|probed| probed.reads).sum();
-        let all = Probed::new(first.t_us, first.sent_us, reads, reads);
-        rows.push(row(format!("{} and more", time(first.t_us)), &all));
+        let all = ProbeDelayStats::new(first.t_us, first.sent_us, reads, reads);
+        rows.push(row(format!("{} or more", time(first.t_us)), &all));
     }
     rows
 }
@@ -141,15 +143,16 @@ mod tests {
     use super::*;
 
     fn found(probes: &[(u64, u64, u64)]) -> Probes {
-        let after = probes.iter().map(|(t, reads, fresh)| Probed::new(*t, *t, *reads, *fresh));
+        let after =
+            probes.iter().map(|(t, reads, fresh)| ProbeDelayStats::new(*t, *t, *reads, *fresh));
         let writes = probes.iter().map(|(_, reads, _)| reads).sum();
         Probes { writes, after: after.collect(), ..Probes::default() }
     }
 
-    /// What was expected, alone and beside what was found.
+    /// Checks the line with and without probe results.
     #[test]
-    fn an_expectation_is_one_line() {
-        let at = |t_us, fresh| Predicted { t_us, fresh };
+    fn prediction_is_formatted_as_one_line() {
+        let at = |t_us, fresh| PredictedFreshness { t_us, fresh };
         let mut expected = Prediction {
             source: "measured by 3 nodes".into(),
             read_p99_ms: 1.25,
@@ -159,41 +162,44 @@ mod tests {
         };
         assert_eq!(
             prediction(&expected),
-            "expected (measured by 3 nodes): p99 of reads 1.2 ms, of writes 7.0 ms; 90.00 % of reads fresh at once, \
-             99.9 % from 2.0 ms on; --probe looks"
+            "predicted (measured by 3 nodes): read p99 1.2 ms, write p99 7.0 ms; 90.00 % of \
+                 reads fresh immediately, 99.9 % after 2.0 ms; use --probe to measure"
         );
         expected.rms_error_points = Some(0.72);
-        assert!(prediction(&expected).ends_with("are off by 0.7 points (RMS)"));
+        assert!(prediction(&expected).ends_with("freshness 0.7 percentage points"));
     }
 
-    /// What is said of probes (t in µs, reads, fresh), and how many rows follow.
+    /// Each case gives the probes (t in µs, reads, fresh), the summary line and the number of table
+    /// rows.
     #[test]
-    fn the_verdict_claims_what_was_seen() {
-        let check = |probes: &[(u64, u64, u64)], said: &str, table: usize| {
+    fn probe_summary_claims_only_what_was_measured() {
+        let check = |probes: &[(u64, u64, u64)], text: &str, table: usize| {
             let found = found(probes);
-            assert_eq!(verdict(&found), said);
-            assert_eq!(rows(&found.after, &[]).len(), table, "{said}");
+            assert_eq!(verdict(&found), text);
+            assert_eq!(rows(&found.after, &[]).len(), table, "{text}");
         };
-        check(&[], "probes: none came back", 0);
+        check(&[], "probes: none completed", 0);
         check(
             &[(0, 100, 100), (1000, 200, 200)],
-            "probes: all 300 reads showed the write before them, however soon they came: over 99.00 % are fresh, at 95 % \
-             confidence",
+            "probes: all 300 reads returned the preceding write at every delay; over 99.00 \
+                 % are fresh with 95 % confidence",
             0,
         );
         check(
             &[(0, 100, 60), (1000, 2000, 2000), (5000, 2000, 2000)],
-            "probes: 40 of 4,100 reads missed the write before them; 99.9 % are fresh from 1.0 ms on",
+            "probes: 40 of 4,100 reads missed the preceding write; 99.9 % are fresh after 1.0 ms",
             2,
         );
         check(
             &[(0, 100, 60), (1000, 100, 100)],
-            "probes: 40 of 200 reads missed the write before them; 99.9 % were fresh from 1.0 ms on, of only 100",
+            "probes: 40 of 200 reads missed the preceding write; 99.9 % were fresh after \
+                 1.0 ms, based on only 100 reads",
             2,
         );
         check(
             &[(0, 100, 60), (1000, 100, 90)],
-            "probes: 50 of 200 reads missed the write before them; 99.9 % were fresh at none of these times",
+            "probes: 50 of 200 reads missed the preceding write; 99.9 % freshness was not \
+                 reached at any delay",
             2,
         );
     }

@@ -1,32 +1,35 @@
 //! The summary of a sweep.
 
-use super::{Block, Summary, Table, non_empty};
+use super::{ReportSummary, SummaryBlock, SummaryTable, non_empty};
 use crate::{
     Latency, OverloadStep, SweepReport, SweepRow, SweepSkipped,
     format::{fresh_percent, grouped, grouped_rate, milliseconds, time},
 };
 
-impl Summary {
+impl ReportSummary {
     /// Summarizes a sweep.
-    pub fn of_sweep(report: &SweepReport) -> Summary {
+    pub fn from_sweep(report: &SweepReport) -> ReportSummary {
         let SweepReport { rows, work, .. } = report;
         let front: Vec<String> =
             rows.iter().filter(|row| row.on_front).map(SweepRow::name).collect();
-        let mut knees = vec![Block::Table(Table::new(SWEEP, rows.iter().map(sweep_row).collect()))];
-        knees.extend(sweep_marks(report).into_iter().map(|mark| Block::Text(mark.into())));
-        let skipped = |SweepSkipped { n, r, w, why, failed }: &SweepSkipped| {
+        let mut knees = vec![SummaryBlock::SummaryTable(SummaryTable::new(
+            SWEEP_HEADINGS,
+            rows.iter().map(sweep_row).collect(),
+        ))];
+        knees.extend(sweep_marks(report).into_iter().map(|mark| SummaryBlock::Text(mark.into())));
+        let skipped = |SweepSkipped { n, r, w, reason, failed }: &SweepSkipped| {
             let outcome = if *failed { "failed" } else { "skipped" };
-            Block::Text(format!("{outcome} n={n} r={r} w={w}: {why}"))
+            SummaryBlock::Text(format!("{outcome} n={n} r={r} w={w}: {reason}"))
         };
         let interrupted =
             report.interrupted.then(|| "interrupted: some settings are missing".into());
-        Summary {
+        ReportSummary {
             headline: match &front[..] {
                 [] => "No setting was measured".to_owned(),
-                [best] => format!("One setting of {} is best in everything: {best}", rows.len()),
-                _ => format!("{} of {} settings are worth choosing from", front.len(), rows.len()),
+                [best] => format!("One setting of {} is best on every metric: {best}", rows.len()),
+                _ => format!("{} of {} settings are Pareto-optimal", front.len(), rows.len()),
             },
-            key_figures: Vec::new(),
+            key_metrics: Vec::new(),
             settings: vec![format!(
                 "{} nodes   {} % reads   {} keys of {} bytes   {} s per rate",
                 report.cluster.nodes,
@@ -48,8 +51,8 @@ impl Summary {
     }
 }
 
-/// What stands above the columns of [`sweep_row`].
-const SWEEP: [&str; 12] = [
+/// The column headings for [`sweep_row`].
+const SWEEP_HEADINGS: [&str; 12] = [
     "",
     "n",
     "r",
@@ -57,19 +60,20 @@ const SWEEP: [&str; 12] = [
     "ops/s",
     "read p99 ms",
     "write p99 ms",
-    "fresh at once %",
+    "fresh at t=0 %",
     "99.9 % fresh after",
     "may fail: read",
     "write",
     "without loss",
 ];
 
-/// What a setting costs and gives, at its knee.
+/// Returns the table row of a setting, measured at its knee.
 fn sweep_row(row: &SweepRow) -> [String; 12] {
     let p99 = |p99: Option<f64>| p99.map_or("-".to_owned(), milliseconds);
     let nodes = |nodes: Option<u8>| nodes.map_or("-".to_owned(), |nodes| nodes.to_string());
     let marks = [(!row.knee_passed, "+"), (!row.knee.on_time, "!")];
-    let marks: String = marks.iter().filter(|(is, _)| *is).map(|(_, mark)| *mark).collect();
+    let marks: String =
+        marks.iter().filter(|(applies, _)| *applies).map(|(_, mark)| *mark).collect();
     [
         if row.on_front { "*" } else { "" }.to_owned(),
         row.n.to_string(),
@@ -98,20 +102,24 @@ fn sweep_row(row: &SweepRow) -> [String; 12] {
     ]
 }
 
-/// What the marks in the rows of a sweep mean, if there are any.
+/// Returns the legend for the marks that appear in the table.
 fn sweep_marks(report: &SweepReport) -> Vec<&'static str> {
-    let any = |is: fn(&SweepRow) -> bool| report.rows.iter().any(is);
+    let any = |applies: fn(&SweepRow) -> bool| report.rows.iter().any(applies);
     let marks = [
-        (any(|row| !row.knee_passed), "+: no higher rate was tried, so this setting may do more"),
+        (
+            any(|row| !row.knee_passed),
+            "+: no higher rate was tried, so this setting may sustain more",
+        ),
         (
             any(|row| !row.knee.on_time),
-            "!: the load generator was late by more than a millisecond, so latencies are partly its own",
+            "!: the load generator was more than 1 ms behind schedule, which inflates the \
+                 latencies",
         ),
     ];
-    marks.into_iter().filter(|(is, _)| *is).map(|(_, says)| says).collect()
+    marks.into_iter().filter(|(applies, _)| *applies).map(|(_, legend)| legend).collect()
 }
 
-fn overload(row: &SweepRow) -> [Block; 2] {
+fn overload(row: &SweepRow) -> [SummaryBlock; 2] {
     let cells = |step: &OverloadStep| {
         let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".into());
         let latency = |latency: Option<Latency>| {
@@ -123,7 +131,7 @@ fn overload(row: &SweepRow) -> [Block; 2] {
             grouped_rate(step.sent_per_s),
             grouped_rate(step.goodput_per_s),
             grouped_rate(step.refused_per_s),
-            grouped_rate(step.held_back_per_s),
+            grouped_rate(step.throttled_per_s),
             or_dash(failed.reduce(|all, next| format!("{all}, {next}"))),
             latency(step.reads_ms),
             latency(step.writes_ms),
@@ -137,7 +145,7 @@ fn overload(row: &SweepRow) -> [Block; 2] {
         "sent/s",
         "goodput/s",
         "refused/s",
-        "held back/s",
+        "throttled/s",
         "failed/s",
         "reads p50, p99 ms",
         "writes p50, p99 ms",
@@ -145,6 +153,6 @@ fn overload(row: &SweepRow) -> [Block; 2] {
         "memory",
         "read back in",
     ];
-    let table = Table::new(headings, row.overload.iter().map(cells).collect());
-    [Block::Text(format!("overload with {}", row.name())), Block::Table(table)]
+    let table = SummaryTable::new(headings, row.overload.iter().map(cells).collect());
+    [SummaryBlock::Text(format!("overload with {}", row.name())), SummaryBlock::SummaryTable(table)]
 }

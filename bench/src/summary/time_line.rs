@@ -1,63 +1,64 @@
-//! How the run went, in a few lines of blocks: enough to see that something happened, and when.
+//! Draws the timeline of a run as sparklines.
 
 use crate::{
-    FaultBand, Report, Span,
+    BenchReport, FaultBand, TimelineSpan,
     format::{grouped_rate, milliseconds, percent, sparkline},
 };
 
-/// As wide as a terminal surely is, with a name before it and a number behind.
+/// The sparkline width, which fits any terminal together with a label and a number.
 const COLUMNS: usize = 60;
 
-/// Throughput, latency, stale reads and failures, each from zero to its highest, and what was done to the cluster below them.
-/// Nothing for a run of a moment.
-pub fn time_line(report: &Report) -> Vec<String> {
+/// Returns sparklines of throughput, latency, stale reads and failures, each scaled from zero to
+/// its maximum, with the injected faults below. Returns nothing for a very short run.
+pub fn time_line(report: &BenchReport) -> Vec<String> {
     let spans = report.spans_at_most(COLUMNS);
     if spans.len() < 2 {
         return Vec::new();
     }
-    let line = |name: &str, value: fn(&Span) -> Option<f64>, shown: fn(f64) -> String| {
-        let values: Vec<Option<f64>> = spans.iter().map(value).collect();
-        let highest = values.iter().flatten().copied().fold(0.0, f64::max);
-        let blocks = sparkline(&values);
-        (highest > 0.0).then(|| format!("{name:<15}{blocks}  up to {}", shown(highest)))
-    };
+    let line =
+        |name: &str, value: fn(&TimelineSpan) -> Option<f64>, format_value: fn(f64) -> String| {
+            let values: Vec<Option<f64>> = spans.iter().map(value).collect();
+            let highest = values.iter().flatten().copied().fold(0.0, f64::max);
+            let blocks = sparkline(&values);
+            (highest > 0.0).then(|| format!("{name:<15}{blocks}  up to {}", format_value(highest)))
+        };
     let lines = [
         line("ops/s", |span| Some(span.ops_per_s()), grouped_rate),
         line("reads p99 ms", |span| span.reads.quantile_ms(0.99), milliseconds),
         line("writes p99 ms", |span| span.writes.quantile_ms(0.99), milliseconds),
-        line("stale %", Span::stale_share, percent),
-        line("failed %", Span::failed_share, percent),
+        line("stale %", TimelineSpan::stale_share, percent),
+        line("failed %", TimelineSpan::failed_share, percent),
     ];
-    let mut said: Vec<String> = lines.into_iter().flatten().collect();
-    said.extend(report.faults.iter().map(|fault| band(fault, &spans)));
+    let mut text: Vec<String> = lines.into_iter().flatten().collect();
+    text.extend(report.faults.iter().map(|fault| band(fault, &spans)));
     let (width, end) = (spans.len(), format!("{:.0} s", report.seconds));
-    said.push(format!("{:<15}0 s{end:>rest$}", "", rest = width.saturating_sub(3)));
-    said
+    text.push(format!("{:<15}0 s{end:>rest$}", "", rest = width.saturating_sub(3)));
+    text
 }
 
-/// A fault under the spans that it touched.
-fn band(fault: &FaultBand, spans: &[Span]) -> String {
-    let touched = |span: &Span| {
+/// Marks the spans during which a fault was active.
+fn band(fault: &FaultBand, spans: &[TimelineSpan]) -> String {
+    let touched = |span: &TimelineSpan| {
         let ends = fault.to_s.is_none_or(|to_s| span.from_s < to_s);
         ends && span.from_s + span.seconds > fault.from_s
     };
     let marks: String = spans.iter().map(|span| if touched(span) { '=' } else { ' ' }).collect();
-    format!("{:<15}{marks}  {}", "", fault.what)
+    format!("{:<15}{marks}  {}", "", fault.description)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A band lies under whatever it touched, also if it was shorter than a span or never taken back.
+    /// Includes a fault shorter than a span and one that was never healed.
     #[test]
-    fn a_fault_stands_under_its_time() {
-        let span = |from_s| Span { from_s, seconds: 2.0, ..Span::default() };
+    fn fault_band_marks_every_span_it_overlaps() {
+        let span = |from_s| TimelineSpan { from_s, seconds: 2.0, ..TimelineSpan::default() };
         let spans = [0.0, 2.0, 4.0, 6.0].map(span);
         let check = |from_s, to_s, expected: &str| {
-            let what = "pause n1".to_owned();
-            let said = band(&FaultBand { from_s, to_s, what, agreement: None }, &spans);
-            assert_eq!(&said[15..], format!("{expected}  pause n1"));
+            let description = "pause n1".to_owned();
+            let text = band(&FaultBand { from_s, to_s, description, agreement: None }, &spans);
+            assert_eq!(&text[15..], format!("{expected}  pause n1"));
         };
         check(2.0, Some(4.0), " =  ");
         check(2.5, Some(2.6), " =  ");

@@ -1,91 +1,100 @@
-//! Which settings nothing is better than: the Pareto front. Pure.
+//! Computes the Pareto front of a sweep. Performs no I/O.
 //!
-//! A row is *beaten* by another one that is as good in every respect and better in at least one. What is on the front is not
-//! better than the rest of the front, it is better for somebody. Respects are throughput at the knee, p99 of reads and of writes,
-//! fresh reads at once, and nodes that may fail for reads, for writes and without loss.
+//! A row is *dominated* if another is at least as good on every metric and better on at least one.
+//! Rows on the front represent different trade-offs. The metrics are throughput at the knee, read
+//! and write p99, immediate freshness, and the node failures tolerated for reads, for writes and
+//! without data loss.
 //!
-//! Measurements repeat themselves only roughly. So speeds within [`NOISE`] of each other count as equal, and so do shares whose
-//! intervals overlap; else chance alone would put nearly every setting on the front.
+//! Measurements are noisy, so rates and latencies within [`NOISE`] of each other count as equal, as
+//! do fractions with overlapping confidence intervals. Otherwise noise would put almost every
+//! setting on the front.
 
 use super::table::SweepRow;
 
-/// Marks the rows that are beaten by no other.
+/// Marks the rows that no other row dominates.
 pub(crate) fn mark(rows: &mut [SweepRow]) {
     let on_front: Vec<bool> =
-        rows.iter().map(|row| !rows.iter().any(|other| beats(other, row))).collect();
+        rows.iter().map(|row| !rows.iter().any(|other| dominates(other, row))).collect();
     for (row, on_front) in rows.iter_mut().zip(on_front) {
         row.on_front = on_front;
     }
 }
 
-/// Whether one is as good in every respect and better in at least one.
-fn beats(one: &SweepRow, other: &SweepRow) -> bool {
+/// Returns true if `one` is at least as good as `other` on every metric and better on at least one.
+fn dominates(one: &SweepRow, other: &SweepRow) -> bool {
     let compared = compare(one, other);
-    compared.iter().all(|it| *it != Compared::Worse) && compared.contains(&Compared::Better)
+    compared.iter().all(|it| *it != MetricOrder::Worse) && compared.contains(&MetricOrder::Better)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Compared {
+enum MetricOrder {
     Better,
-    AsGood,
+    Equal,
     Worse,
 }
 
-fn compare(one: &SweepRow, other: &SweepRow) -> [Compared; 7] {
-    let (mine, theirs) = (&one.may_fail, &other.may_fail);
+fn compare(one: &SweepRow, other: &SweepRow) -> [MetricOrder; 7] {
+    let (left, right) = (&one.may_fail, &other.may_fail);
     [
-        more(one.knee.ops_per_s, other.knee.ops_per_s),
-        less(one.knee.read_p99_ms, other.knee.read_p99_ms),
-        less(one.knee.write_p99_ms, other.knee.write_p99_ms),
-        fresher(one, other),
-        count(mine.read, theirs.read),
-        count(mine.write, theirs.write),
-        count(mine.without_loss, theirs.without_loss),
+        compare_higher(one.knee.ops_per_s, other.knee.ops_per_s),
+        compare_lower(one.knee.read_p99_ms, other.knee.read_p99_ms),
+        compare_lower(one.knee.write_p99_ms, other.knee.write_p99_ms),
+        compare_freshness(one, other),
+        compare_count(left.read, right.read),
+        compare_count(left.write, right.write),
+        compare_count(left.without_loss, right.without_loss),
     ]
 }
 
-fn more(one: f64, other: f64) -> Compared {
+fn compare_higher(one: f64, other: f64) -> MetricOrder {
     match (one > other * (1.0 + NOISE), other > one * (1.0 + NOISE)) {
-        (true, _) => Compared::Better,
-        (_, true) => Compared::Worse,
-        (false, false) => Compared::AsGood,
+        (true, _) => MetricOrder::Better,
+        (_, true) => MetricOrder::Worse,
+        (false, false) => MetricOrder::Equal,
     }
 }
 
-/// Of latencies. What was not measured, because nobody read or nobody wrote, is no respect.
-fn less(one: Option<f64>, other: Option<f64>) -> Compared {
-    one.zip(other).map_or(Compared::AsGood, |(one, other)| more(other, one))
+/// Compares latencies. They count as equal if one was not measured.
+fn compare_lower(one: Option<f64>, other: Option<f64>) -> MetricOrder {
+    one.zip(other).map_or(MetricOrder::Equal, |(one, other)| compare_higher(other, one))
 }
 
-/// A strict setting is fresh by arithmetic, whatever the probes had time to show.
-fn fresher(one: &SweepRow, other: &SweepRow) -> Compared {
+/// Compares freshness. A strict setting is always fresh, regardless of the probe results.
+fn compare_freshness(one: &SweepRow, other: &SweepRow) -> MetricOrder {
     let strict = |row: &SweepRow| row.consistency == "strict";
     match (strict(one), strict(other), one.fresh_at_0.zip(other.fresh_at_0)) {
-        (true, false, _) => Compared::Better,
-        (false, true, _) => Compared::Worse,
-        (false, false, Some((one, other))) if one.likely.low > other.likely.high => {
-            Compared::Better
+        (true, false, _) => MetricOrder::Better,
+        (false, true, _) => MetricOrder::Worse,
+        (false, false, Some((one, other)))
+            if one.confidence_interval.low > other.confidence_interval.high =>
+        {
+            MetricOrder::Better
         }
-        (false, false, Some((one, other))) if one.likely.high < other.likely.low => Compared::Worse,
-        _ => Compared::AsGood,
+        (false, false, Some((one, other)))
+            if one.confidence_interval.high < other.confidence_interval.low =>
+        {
+            MetricOrder::Worse
+        }
+        _ => MetricOrder::Equal,
     }
 }
 
-fn count<T: Ord>(one: T, other: T) -> Compared {
+fn compare_count<T: Ord>(one: T, other: T) -> MetricOrder {
     match one.cmp(&other) {
-        std::cmp::Ordering::Greater => Compared::Better,
-        std::cmp::Ordering::Equal => Compared::AsGood,
-        std::cmp::Ordering::Less => Compared::Worse,
+        std::cmp::Ordering::Greater => MetricOrder::Better,
+        std::cmp::Ordering::Equal => MetricOrder::Equal,
+        std::cmp::Ordering::Less => MetricOrder::Worse,
     }
 }
 
-/// Speeds that differ by less are the same speed: about what two runs of the same setting differ by on a quiet machine.
+/// The relative difference below which two speeds are equal: about the run-to-run variation on an
+/// idle machine.
 pub(crate) const NOISE: f64 = 0.1;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{MayFail, Probed, SweepStep};
+    use crate::{MayFail, ProbeDelayStats, SweepStep};
 
     fn row(r: u8, w: u8, ops_per_s: f64, p99_ms: [f64; 2], fresh_of_100: u64) -> SweepRow {
         let [read, write] = p99_ms;
@@ -104,7 +113,7 @@ mod tests {
             consistency: if r + w > 3 { "strict" } else { "eventual" }.into(),
             knee,
             knee_passed: true,
-            fresh_at_0: Some(Probed::new(0, 0, 100, fresh_of_100)),
+            fresh_at_0: Some(ProbeDelayStats::new(0, 0, 100, fresh_of_100)),
             fresh_99_9: None,
             may_fail: MayFail { read: Some(3 - r), write: Some(3 - w), without_loss: w - 1 },
             on_front: false,
@@ -118,10 +127,10 @@ mod tests {
         rows.iter().filter(|row| row.on_front).map(|row| (row.r, row.w)).collect()
     }
 
-    /// Nine settings of three copies, slower the more answers they wait for. To wait for more than strictness needs buys
-    /// nothing, so those settings are beaten; all others are better for somebody, also where r + w is the same.
+    /// Nine settings for three replicas, slower with larger quorums. Quorums larger than strictness
+    /// requires gain nothing. All other settings are on the front, even with equal r + w.
     #[test]
-    fn waiting_for_more_than_is_needed_is_beaten() {
+    fn quorums_larger_than_needed_for_strictness_are_dominated() {
         let all = (1..=3).flat_map(|r| (1..=3).map(move |w| (r, w)));
         let rows = all.map(|(r, w)| {
             let (read, write) = (f64::from(r), f64::from(w) * 3.0);
@@ -131,10 +140,9 @@ mod tests {
         assert_eq!(front(rows.collect()), [(1, 1), (1, 2), (1, 3), (2, 1), (2, 2), (3, 1)]);
     }
 
-    /// What differs by no more than chance is as good: neither beats the other. Clearly slower and no better otherwise is
-    /// beaten.
+    /// A row that is clearly slower, and no better otherwise, is dominated.
     #[test]
-    fn chance_beats_nobody() {
+    fn differences_within_noise_do_not_dominate() {
         let fast = || row(1, 1, 1000.0, [1.0, 1.0], 60);
         assert_eq!(front(vec![fast(), row(1, 1, 950.0, [1.05, 1.05], 55)]).len(), 2);
         assert_eq!(front(vec![fast(), row(1, 1, 800.0, [1.0, 1.0], 60)]).len(), 1);

@@ -1,15 +1,18 @@
-//! Where a higher rate stops being worth it. Pure; the head of [`sweep`](crate::sweep()) says what the knee is.
+//! Finds the knee of a throughput-latency curve, as defined in [`sweep`](crate::sweep()). Performs
+//! no I/O.
 
 use super::table::SweepStep;
 
-/// The index of the step with the most throughput per latency; `None` of nothing.
-pub(crate) fn of(steps: &[SweepStep]) -> Option<usize> {
+/// Returns the index of the step with the highest throughput per latency, or `None` if there are no
+/// steps.
+pub(crate) fn find(steps: &[SweepStep]) -> Option<usize> {
     (0..steps.len()).max_by(|one, other| power(&steps[*one]).total_cmp(&power(&steps[*other])))
 }
 
-/// Whether the last two steps were both worse than an earlier one. A single bad step may be chance.
+/// Returns true if the last two steps were both worse than an earlier one. A single bad step may be
+/// noise.
 pub(crate) fn is_passed(steps: &[SweepStep]) -> bool {
-    of(steps).is_some_and(|knee| knee + 2 < steps.len())
+    find(steps).is_some_and(|knee| knee + 2 < steps.len())
 }
 
 fn power(step: &SweepStep) -> f64 {
@@ -31,12 +34,11 @@ mod tests {
             on_time: true,
         };
         let all: Vec<SweepStep> = steps.iter().map(step).collect();
-        assert_eq!((of(&all), is_passed(&all)), (knee, passed), "{steps:?}");
+        assert_eq!((find(&all), is_passed(&all)), (knee, passed), "{steps:?}");
     }
 
-    /// Flat latency, then a queue: the knee is the last step before the queue.
     #[test]
-    fn the_knee_is_where_latency_begins_to_cost() {
+    fn knee_is_the_last_step_before_queueing() {
         check(&[], None, false);
         check(&[(100.0, 1.0)], Some(0), false);
         check(&[(100.0, 1.0), (200.0, 1.1), (400.0, 1.3)], Some(2), false);
@@ -45,8 +47,8 @@ mod tests {
         check(&queue, Some(2), true);
     }
 
-    /// The queue with one server, whose mean latency is 1 / (capacity - rate): the knee is at half of the capacity, as
-    /// Kleinrock has shown.
+    /// A single-server queue has a mean latency of 1 / (capacity - rate). Kleinrock showed that its
+    /// knee is at half of the capacity.
     #[test]
     fn one_server_has_its_knee_at_half_of_its_capacity() {
         let steps: Vec<(f64, f64)> = (1..10)

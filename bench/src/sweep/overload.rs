@@ -1,4 +1,4 @@
-//! The figures that a sweep records for each rate with `--overload`.
+//! The statistics that a sweep records for each rate with `--overload`.
 //!
 //! An overloaded cluster should keep its peak throughput and reject the excess at once, instead of
 //! accepting requests that it completes too late.
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Aftermath, Latency, Report, report::round};
+use crate::{BenchReport, DurabilityCheckResult, Latency, report::round};
 
 /// One rate of an overload sweep. All rates are per second of wall-clock time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub struct OverloadStep {
     /// Operations that a node rejected as `overloaded`.
     pub refused_per_s: f64,
     /// Operations that the client's throttling did not send.
-    pub held_back_per_s: f64,
+    pub throttled_per_s: f64,
     /// All other failures, by error.
     pub failed_per_s: BTreeMap<String, f64>,
     /// The service time of successful reads.
@@ -33,12 +33,12 @@ pub struct OverloadStep {
     /// The resident memory of all nodes; `None` if a node did not respond.
     pub resident_bytes: Option<u64>,
     /// The result of reading a sample of the keys from all owners after this step.
-    pub read_back: Option<Aftermath>,
+    pub read_back: Option<DurabilityCheckResult>,
 }
 
 impl OverloadStep {
-    /// Extracts the figures from the report of an open-loop run.
-    pub fn of(report: &Report) -> OverloadStep {
+    /// Extracts the statistics from the report of an open-loop run.
+    pub fn from_report(report: &BenchReport) -> OverloadStep {
         let schedule = report.schedule.as_ref();
         // A load generator that fell behind sent its last operation this long after the end.
         let late_ms = schedule.and_then(|it| it.slip_ms).map_or(0.0, |slip| slip.max);
@@ -53,13 +53,13 @@ impl OverloadStep {
             sent_per_s: per_s(schedule.map_or(0, |it| it.arrivals - it.skipped)),
             goodput_per_s: per_s(report.reads.count + report.writes.count),
             refused_per_s: per_s(failed.remove("overloaded").unwrap_or_default()),
-            held_back_per_s: per_s(failed.remove("held back").unwrap_or_default()),
+            throttled_per_s: per_s(failed.remove("throttled").unwrap_or_default()),
             failed_per_s: failed.into_iter().map(|(error, count)| (error, per_s(count))).collect(),
             reads_ms: report.reads.service_ms,
             writes_ms: report.writes.service_ms,
             node_cores: nodes.and_then(|nodes| nodes.iter().map(|node| node.cpu_cores).sum()),
             resident_bytes: nodes.map(|nodes| nodes.iter().map(|node| node.resident_bytes).sum()),
-            read_back: report.aftermath,
+            read_back: report.durability_check,
         }
     }
 }

@@ -1,71 +1,72 @@
-//! The document that a sweep leaves behind: one row per setting. Plain data, like the report of a single run.
+//! The report of a sweep, with one row per setting. Like the report of a run, it is plain data.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, Distribution, FreshFrom, Machine, OverloadStep, Probed};
+use crate::{ClusterSummary, Distribution, FreshFrom, MachineInfo, OverloadStep, ProbeDelayStats};
 
-/// Name and version of the document's form. Fields may be added under it, and none is removed or changes its meaning.
+/// The schema name and version. Within one version, fields may be added but are never removed or
+/// redefined.
 pub const SWEEP_SCHEMA: &str = "atoll.bench-sweep/v1";
 
-/// What came of a sweep.
+/// The results of a sweep.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SweepReport {
     /// [`SWEEP_SCHEMA`].
     pub schema: String,
     /// The version of the load generator.
     pub version: String,
-    /// Whether it was stopped before the last setting; `rows` are those that were finished.
+    /// True if the sweep was interrupted. `rows` then contains only the finished settings.
     pub interrupted: bool,
-    /// Who was asked.
-    pub cluster: Cluster,
-    /// What the load generator ran on.
-    pub machine: Machine,
-    /// The same for all settings.
+    /// The cluster under test.
+    pub cluster: ClusterSummary,
+    /// The machine of the load generator.
+    pub machine: MachineInfo,
+    /// The workload, which is the same for all settings.
     pub work: SweepWork,
-    /// What was measured, in the order of n, r and w.
+    /// The measured settings, ordered by n, r and w.
     pub rows: Vec<SweepRow>,
-    /// What was asked for and cannot be.
+    /// The requested settings that were invalid or failed.
     pub skipped: Vec<SweepSkipped>,
 }
 
-/// The load that all settings had to bear.
+/// The workload of a sweep.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SweepWork {
-    /// Keys there were.
+    /// The number of keys.
     pub keys: u32,
-    /// Bytes of a value.
+    /// The value size in bytes.
     pub value_bytes: usize,
-    /// Share of operations that were reads.
+    /// The fraction of operations that are reads.
     pub read_ratio: f64,
-    /// How keys were drawn.
+    /// The key distribution.
     pub distribution: Distribution,
-    /// How long each rate was measured.
+    /// The duration of the measurement at each rate.
     pub step_s: f64,
 }
 
-/// One setting, measured.
+/// The results of one setting.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SweepRow {
-    /// Owners taking part.
+    /// The number of replicas used.
     pub n: u8,
-    /// Answers a read needs.
+    /// The read quorum.
     pub r: u8,
-    /// Acks a write needs.
+    /// The write quorum.
     pub w: u8,
-    /// "strict" if every read is certain to see what was acknowledged before it, "eventual" if not: by arithmetic and not
-    /// by measurement.
+    /// "strict" if every read is guaranteed to see all earlier acknowledged writes, otherwise
+    /// "eventual". Derived from the quorums, not measured.
     pub consistency: String,
-    /// The rate with the most throughput for the latency: the step that the figures of this row are from.
+    /// The step with the highest throughput per latency, from which the row's results are taken.
     pub knee: SweepStep,
     /// Whether a higher rate was tried and was worse; if not, the knee may be higher.
     pub knee_passed: bool,
-    /// Reads sent at once after the acknowledgement; `None` if no probe came back.
-    pub fresh_at_0: Option<Probed>,
-    /// From when on 99.9 % of the reads were fresh; `None` if that never came.
+    /// The probes sent immediately after the acknowledgment. `None` if none completed.
+    pub fresh_at_0: Option<ProbeDelayStats>,
+    /// The delay from which 99.9 % of the reads were fresh. `None` if it was never reached.
     pub fresh_99_9: Option<FreshFrom>,
-    /// How many nodes may fail, whichever they are.
+    /// The number of arbitrary node failures tolerated.
     pub may_fail: MayFail,
-    /// Whether no other row is better in one respect and as good in all others.
+    /// True if the row is on the Pareto front.
     pub on_front: bool,
     /// All rates that were tried, in order; the knee is among them.
     pub steps: Vec<SweepStep>,
@@ -81,45 +82,45 @@ impl SweepRow {
     }
 }
 
-/// One rate under one setting.
+/// The results of one rate for one setting.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SweepStep {
-    /// Operations per second that arrived.
+    /// The target rate in operations per second.
     pub rate: u32,
-    /// That succeeded.
+    /// Successful operations per second.
     pub ops_per_s: f64,
-    /// Mean latency of reads and writes, from the moment when each should have been sent.
+    /// The mean latency of reads and writes, measured from the scheduled send time.
     pub mean_ms: f64,
     /// p99 of reads; `None` if there were none.
     pub read_p99_ms: Option<f64>,
     /// p99 of writes; `None` if there were none.
     pub write_p99_ms: Option<f64>,
-    /// Whether the load generator kept its own plan. If not, the latencies are partly its own.
+    /// True if the load generator stayed on schedule. Otherwise it caused part of the latency.
     pub on_time: bool,
 }
 
-/// How many nodes may fail, whichever they are.
+/// The number of arbitrary node failures that a setting tolerates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MayFail {
-    /// And every read is answered. `None`: none can be even now.
+    /// Failures after which all reads still succeed. `None` if reads fail even with all nodes up.
     pub read: Option<u8>,
-    /// And every write is acknowledged. `None`: none can be even now.
+    /// Failures after which all writes still succeed. `None` if writes fail even with all nodes up.
     pub write: Option<u8>,
-    /// For good, disks and all, and no acknowledged write is lost.
+    /// Permanent failures, including the disks, that lose no acknowledged write.
     pub without_loss: u8,
 }
 
-/// A combination that makes no setting, or one that could not be measured.
+/// A combination of n, r and w that is invalid or could not be measured.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SweepSkipped {
-    /// Owners taking part.
+    /// The number of replicas used.
     pub n: u8,
-    /// Answers a read needs.
+    /// The read quorum.
     pub r: u8,
-    /// Acks a write needs.
+    /// The write quorum.
     pub w: u8,
-    /// Why not.
-    pub why: String,
-    /// Whether it could be, and its load has failed.
+    /// The reason.
+    pub reason: String,
+    /// True if the combination is valid but its load failed.
     pub failed: bool,
 }

@@ -1,50 +1,51 @@
-//! Which levels are asked for: drawn, so that the seed decides it.
+//! Generates random quorum levels from the seed.
 
-use atoll_client::{Level, QuorumRequest};
+use atoll_client::{ConsistencyLevel, QuorumRequest};
 use rand::{Rng as _, rngs::SmallRng};
 
-/// One of these.
-pub(super) fn of<T: Clone>(dice: &mut SmallRng, choices: &[T]) -> T {
-    choices[dice.random_range(0..choices.len())].clone()
+/// Returns a random element.
+pub(super) fn choose<T: Clone>(rng: &mut SmallRng, choices: &[T]) -> T {
+    choices[rng.random_range(0..choices.len())].clone()
 }
 
-/// Levels of a read.
-pub(super) fn reads(dice: &mut SmallRng, copies: u8, in_session: bool) -> QuorumRequest {
-    let (request, need, owners) = needs(dice, copies, in_session, 0);
-    QuorumRequest { r: level(need), pr: owners, ..request }
+/// Returns a random read quorum.
+pub(super) fn reads(rng: &mut SmallRng, copies: u8, in_session: bool) -> QuorumRequest {
+    let (request, required, owners) = base_quorum(rng, copies, in_session, 0);
+    QuorumRequest { r: level(required), pr: owners, ..request }
 }
 
-/// Levels of a write of which so many replicas must have fsynced it.
+/// Returns a random write quorum that requires at least `durable_min` fsyncs.
 pub(super) fn writes(
-    dice: &mut SmallRng,
+    rng: &mut SmallRng,
     copies: u8,
     in_session: bool,
     durable_min: u8,
 ) -> QuorumRequest {
-    let (request, need, owners) = needs(dice, copies, in_session, durable_min);
-    let durable = of(dice, &[need, need, 1]).max(durable_min).min(need);
-    QuorumRequest { w: level(need), pw: owners, dw: level(durable), ..request }
+    let (request, required, owners) = base_quorum(rng, copies, in_session, durable_min);
+    let durable = choose(rng, &[required, required, 1]).max(durable_min).min(required);
+    QuorumRequest { w: level(required), pw: owners, dw: level(durable), ..request }
 }
 
-/// Who takes part, how many must answer, at least so many, and how many of those must be owners.
-fn needs(
-    dice: &mut SmallRng,
+/// Returns a request with random n and sloppiness, the required responses (at least `need_min`),
+/// and how many of those must come from owners.
+fn base_quorum(
+    rng: &mut SmallRng,
     copies: u8,
     in_session: bool,
     need_min: u8,
-) -> (QuorumRequest, u8, Option<Level>) {
-    let need: u8 = match in_session {
-        true => of(dice, &[1, 1, 1, 1, 1, 2]),
-        false => of(dice, &[1, 2, 2, 2, 3]),
+) -> (QuorumRequest, u8, Option<ConsistencyLevel>) {
+    let required: u8 = match in_session {
+        true => choose(rng, &[1, 1, 1, 1, 1, 2]),
+        false => choose(rng, &[1, 2, 2, 2, 3]),
     };
-    let n = of(dice, &[3, 3, 3, 3, 2]).min(copies);
-    let need = need.max(need_min).min(n);
-    let sloppy = dice.random_bool(0.5);
-    let owners = of(dice, &[0, 0, 1, 2]).min(need);
+    let n = choose(rng, &[3, 3, 3, 3, 2]).min(copies);
+    let required = required.max(need_min).min(n);
+    let sloppy = rng.random_bool(0.5);
+    let owners = choose(rng, &[0, 0, 1, 2]).min(required);
     let request = QuorumRequest { n: Some(n), sloppy: Some(sloppy), ..QuorumRequest::default() };
-    (request, need, level(owners).filter(|_| sloppy))
+    (request, required, level(owners).filter(|_| sloppy))
 }
 
-fn level(count: u8) -> Option<Level> {
-    Some(Level::Count(count))
+fn level(count: u8) -> Option<ConsistencyLevel> {
+    Some(ConsistencyLevel::Count(count))
 }

@@ -1,157 +1,168 @@
-//! Clients of strong keys. They put on condition, count and look, and each operation is written down as one wish: the client library sends it again
-//! until it is known what came of it.
+//! Torture requests for strong keys: conditional puts, increments and reads. Each is recorded as
+//! one operation, because the client library retries until the outcome is known.
 
 use std::time::Duration;
 
 use atoll_check::{
-    Effect,
-    generator::strong::{self as generator, Seen},
-    history::strong::{Says, Wish},
+    FailureEffect,
+    generator::strong::{self as generator, ObservedState},
+    history::strong::{StrongOperation, StrongResult},
 };
-use atoll_client::{Agreement, Client, Options, Reading, RequestError};
+use atoll_client::{Client, ConsensusResult, Options, ReadValue, RequestError};
 use bytes::Bytes;
 use rand::{Rng as _, rngs::SmallRng};
 use tokio::time::sleep;
 
-use super::{Shared, draw::of, keys::Key};
+use super::{TortureState, draw::choose, keys::TortureKey};
 
-/// Asks one thing, and gives what the key holds by then, if that was said.
-pub(super) async fn ask(
-    shared: &Shared,
+/// Sends one random operation. Returns the key's resulting state, if the response reveals it.
+pub(super) async fn send_random(
+    shared: &TortureState,
     client: &Client,
     session: u32,
-    key: &Key,
-    seen: Option<Seen>,
-    dice: &mut SmallRng,
-) -> Result<Option<Seen>, RequestError> {
-    let wish = generator::wish(key.only_rises(), seen, |end| dice.random_range(0..end));
+    key: &TortureKey,
+    last_state: Option<ObservedState>,
+    rng: &mut SmallRng,
+) -> Result<Option<ObservedState>, RequestError> {
+    let strong_op = generator::random_operation(key.is_increment_only(), last_state, |end| {
+        rng.random_range(0..end)
+    });
     let options = Options {
         bucket: key.bucket.map(str::to_owned),
-        timeout: Some(Duration::from_millis(of(dice, &[150, 400, 1000, 2000]))),
-        via: dice.random_bool(0.3).then(|| of(dice, &shared.members)),
+        timeout: Some(Duration::from_millis(choose(rng, &[150, 400, 1000, 2000]))),
+        via: rng.random_bool(0.3).then(|| choose(rng, &shared.members)),
         ..Options::default()
     };
-    send(shared, client, session, key, wish, options).await
+    send(shared, client, session, key, strong_op, options).await
 }
 
 async fn send(
-    shared: &Shared,
+    shared: &TortureState,
     client: &Client,
     session: u32,
-    key: &Key,
-    wish: Wish,
+    key: &TortureKey,
+    strong_op: StrongOperation,
     options: Options,
-) -> Result<Option<Seen>, RequestError> {
+) -> Result<Option<ObservedState>, RequestError> {
     let (record, bytes) = (&shared.record, key.bytes.as_bytes());
-    let op = record.wants(session, &key.name, wish);
-    let answer = match generator::change(op.cast_signed(), wish) {
-        None => client.read(bytes, &options).await.map(|found| found_of(&found.reading)),
+    let op = record.begin_strong(session, &key.name, strong_op);
+    let response = match generator::change(op.cast_signed(), strong_op) {
+        None => client.read(bytes, &options).await.map(|found| read_result(&found.reading)),
         Some(operation) => {
-            let options = Options { only_if: generator::condition(wish), ..options };
+            let options = Options { only_if: generator::condition(strong_op), ..options };
             let stored = client.change(bytes, &operation, None, &options).await;
             stored.map(|stored| {
-                let agreed = stored.receipt.agreed.expect("the key is strong");
-                Says::Done {
+                let agreed = stored.receipt.consensus.expect("the key is strong");
+                StrongResult::Done {
                     revision: agreed.revision,
-                    before: agreed.before.expect("something was done"),
+                    before: agreed.previous_revision.expect("a write has a previous revision"),
                     sum: agreed.sum,
                 }
             })
         }
     };
-    record.decided(op, &answer);
-    answer.map(|says| Seen::told(op, wish, &says))
+    record.end_strong(op, &response);
+    response.map(|result| ObservedState::from_reply(op, strong_op, &result))
 }
 
-/// Changes the strong keys of a generation as one, or reads them as they were at one moment.
-pub(super) async fn ask_together(
-    shared: &Shared,
+/// Writes the strong keys of a generation in one transaction, or reads them in one snapshot.
+pub(super) async fn send_transaction(
+    shared: &TortureState,
     client: &Client,
     session: u32,
-    keys: &[Key],
-    dice: &mut SmallRng,
+    keys: &[TortureKey],
+    rng: &mut SmallRng,
 ) -> Result<(), RequestError> {
-    let reads = dice.random_bool(0.4);
-    let draw = |key: &Key| match reads {
-        true => Wish::Get,
-        false => generator::part(key.only_rises(), None, |end| dice.random_range(0..end)),
+    let reads = rng.random_bool(0.4);
+    let draw = |key: &TortureKey| match reads {
+        true => StrongOperation::Get,
+        false => generator::random_transaction_part(key.is_increment_only(), None, |end| {
+            rng.random_range(0..end)
+        }),
     };
-    let wishes: Vec<Wish> = keys.iter().map(draw).collect();
+    let strong_ops: Vec<StrongOperation> = keys.iter().map(draw).collect();
     let options = Options {
         bucket: keys[0].bucket.map(str::to_owned),
-        timeout: Some(Duration::from_millis(of(dice, &[400, 1000, 2000]))),
-        via: dice.random_bool(0.3).then(|| of(dice, &shared.members)),
+        timeout: Some(Duration::from_millis(choose(rng, &[400, 1000, 2000]))),
+        via: rng.random_bool(0.3).then(|| choose(rng, &shared.members)),
         ..Options::default()
     };
-    let named = keys.iter().map(|key| key.name.clone()).zip(wishes.iter().copied());
-    let ops = shared.record.wants_together(session, &named.collect::<Vec<_>>());
-    let says: Result<Vec<Says>, RequestError> = match reads {
+    let named = keys.iter().map(|key| key.name.clone()).zip(strong_ops.iter().copied());
+    let ops = shared.record.begin_transaction(session, &named.collect::<Vec<_>>());
+    let results: Result<Vec<StrongResult>, RequestError> = match reads {
         true => {
             let keys: Vec<Bytes> = keys.iter().map(|key| key.bytes.clone().into()).collect();
             let found = client.snapshot(&keys, &options).await;
-            found.map(|all| all.iter().map(|found| found_of(&found.reading)).collect())
+            found.map(|all| all.iter().map(|found| read_result(&found.reading)).collect())
         }
         false => {
             let mut transaction = client.transaction();
-            for ((key, wish), op) in keys.iter().zip(&wishes).zip(&ops) {
-                let (bytes, condition) = (key.bytes.as_bytes(), generator::condition(*wish));
-                transaction = match generator::change(op.cast_signed(), *wish) {
+            for ((key, strong_op), op) in keys.iter().zip(&strong_ops).zip(&ops) {
+                let (bytes, condition) = (key.bytes.as_bytes(), generator::condition(*strong_op));
+                transaction = match generator::change(op.cast_signed(), *strong_op) {
                     Some(change) => transaction.change(bytes, &change).only_if(condition),
                     None => transaction.check(bytes, condition),
                 };
             }
             let agreed = transaction.commit(&options).await;
-            agreed.map(|all| all.into_iter().map(said_of).collect())
+            agreed.map(|all| all.into_iter().map(commit_result).collect())
         }
     };
     for (index, op) in ops.into_iter().enumerate() {
-        let said = says.as_ref().map(|says| says[index].clone()).map_err(Clone::clone);
-        shared.record.decided_together(op, &said);
+        let result = results.as_ref().map(|results| results[index].clone()).map_err(Clone::clone);
+        shared.record.end_transaction_part(op, &result);
     }
-    says.map(drop)
+    results.map(drop)
 }
 
-/// What became of a key in a transaction that was done.
-fn said_of(agreed: Option<Agreement>) -> Says {
+/// Returns the result for one key of a committed transaction.
+fn commit_result(agreed: Option<ConsensusResult>) -> StrongResult {
     match agreed {
-        None => Says::Failed { effect: Effect::Unknown, code: "forgotten how".into() },
-        Some(Agreement { revision, before: Some(before), sum, .. }) => {
-            Says::Done { revision, before, sum }
+        None => StrongResult::Failed {
+            effect: FailureEffect::Unknown,
+            code: "result no longer available".into(),
+        },
+        Some(ConsensusResult { revision, previous_revision: Some(before), sum, .. }) => {
+            StrongResult::Done { revision, before, sum }
         }
-        Some(Agreement { revision, .. }) => Says::Met { revision },
+        Some(ConsensusResult { revision, .. }) => StrongResult::Met { revision },
     }
 }
 
-fn found_of(reading: &Reading) -> Says {
-    let Reading::Strong { revision, value } = reading else {
-        panic!("a strong key was answered with {reading:?}")
+fn read_result(reading: &ReadValue) -> StrongResult {
+    let ReadValue::Strong { revision, value } = reading else {
+        panic!("unexpected value for a strong key: {reading:?}")
     };
-    Says::Found { revision: *revision, value: value.as_deref().map(generator::number) }
+    StrongResult::Found { revision: *revision, value: value.as_deref().map(generator::number) }
 }
 
-/// Reads each key once more when everything is healed: what was agreed on about keys that nobody has asked for since, shows only so.
-pub(super) async fn read_all(shared: &Shared, session: u32) {
+/// Reads each strong key after all faults are healed, to check keys that have not been read since
+/// their last write.
+pub(super) async fn read_all(shared: &TortureState, session: u32) {
     let client = &shared.clients[0];
     for generation in 0..=shared.generation() {
-        for key in Key::strong(shared, generation) {
+        for key in TortureKey::strong(shared, generation) {
             let options = Options {
                 bucket: key.bucket.map(str::to_owned),
-                timeout: Some(LAST_READ_LIMIT),
+                timeout: Some(FINAL_READ_TIMEOUT),
                 ..Options::default()
             };
-            for _ in 0..LAST_READS_MAX {
-                let read = send(shared, client, session, &key, Wish::Get, options.clone()).await;
+            for _ in 0..FINAL_READ_ATTEMPTS {
+                let read =
+                    send(shared, client, session, &key, StrongOperation::Get, options.clone())
+                        .await;
                 if read.is_ok() {
                     break;
                 }
-                sleep(LAST_READ_LIMIT).await; // nodes that have just started take a moment to hear the others
+                // a restarted node first has to synchronize with its peers
+                sleep(FINAL_READ_TIMEOUT).await;
             }
         }
     }
 }
 
-/// For one attempt, and between two.
-const LAST_READ_LIMIT: Duration = Duration::from_secs(1);
+/// The timeout of one attempt, and the delay between attempts.
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Attempts for one key.
-const LAST_READS_MAX: u32 = 10;
+/// The number of attempts per key.
+const FINAL_READ_ATTEMPTS: u32 = 10;

@@ -3,7 +3,7 @@
 use atoll_bench::Limit;
 
 #[test]
-fn limits_are_read_and_said_alike() {
+fn limits_round_trip_and_invalid_ones_are_rejected() {
     for text in ["p99>+5%", "stale>+0.1pp", "ops<-3%", "reads.p50>+2.5ms", "ops<-0%"] {
         assert_eq!(text.parse::<Limit>().unwrap().to_string(), text);
     }
@@ -16,7 +16,7 @@ fn limits_are_read_and_said_alike() {
 }
 
 #[test]
-fn a_limit_holds_in_its_direction() {
+fn limit_applies_only_in_its_direction() {
     let check = |limit: &str, before, after, expected| {
         let limit: Limit = limit.parse().unwrap();
         assert_eq!(limit.is_exceeded(before, after), expected, "{limit} {before} {after}");
@@ -33,9 +33,9 @@ fn a_limit_holds_in_its_direction() {
 }
 
 #[test]
-fn a_short_name_stands_for_several_figures() {
+fn limit_suffix_matches_several_metrics() {
     let limit: Limit = "p99>+5%".parse().unwrap();
-    let about = |figure| limit.is_about(figure);
+    let about = |metric| limit.applies_to(metric);
     assert!(about("reads.p99") && about("writes.p99") && about("p99"));
     assert!(!about("reads.p99_9") && !about("xp99"));
 }

@@ -5,7 +5,7 @@ use atoll_bench::format::{
 };
 
 #[test]
-fn figures_are_readable() {
+fn numbers_are_formatted_with_suitable_precision() {
     for (number, expected) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
         assert_eq!(grouped(number), expected);
     }
@@ -15,11 +15,11 @@ fn figures_are_readable() {
     assert_eq!([0, 178, 1778, 17_783].map(time), ["0", "178 µs", "1.8 ms", "18 ms"]);
     assert_eq!([1_000_000, 100_000_000].map(time), ["1.0 s", "100 s"]);
     let shares = [(4, 1), (10, 10), (1_000_000, 999_999), (100_000_000, 99_999_999)];
-    let said = shares.map(|(reads, fresh)| fresh_percent(reads, fresh));
-    assert_eq!(said, ["25.00", "100.00", "99.9999", "99.9999"]);
+    let formatted = shares.map(|(reads, fresh)| fresh_percent(reads, fresh));
+    assert_eq!(formatted, ["25.00", "100.00", "99.9999", "99.9999"]);
 }
 
-/// From zero to the highest; nothing at all is a flat line, and what is unknown a gap.
+/// All-zero values give a flat line, and unknown values a gap.
 #[test]
 fn a_sparkline_begins_at_zero() {
     let check = |values: &[f64], expected| {

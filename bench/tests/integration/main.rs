@@ -1,9 +1,10 @@
-//! Integration tests. Those that generate load run it against the nodes in [`standin`].
+//! Integration tests. Those that generate load run it against the nodes in [`fake_cluster`].
 
 mod compare;
 mod compare_limit;
 mod crossing;
 mod example;
+mod fake_cluster;
 mod format;
 mod model;
 mod model_advice;
@@ -18,6 +19,5 @@ mod report;
 mod report_fresh;
 mod report_latencies;
 mod run;
-mod standin;
 mod strong;
 mod sweep;

@@ -1,33 +1,45 @@
 //! Tests of `bench/src/model/advice.rs`.
 
-use atoll_bench::{Published, Set, Wish, Wishes, candidates, loosened};
+use atoll_bench::{
+    LatencySet, PublishedLatencies, TuningTarget, TuningTargets, candidates, relaxations,
+};
 use rand::{SeedableRng as _, rngs::SmallRng};
 
-/// Which r and w are found among LinkedIn's disks, and what stands in the way if none is: by the published table.
+/// Uses the LinkedIn disk latencies. If no setting qualifies, checks the suggested relaxation.
 #[test]
-fn the_cheapest_that_meets_all_wishes() {
-    let easy =
-        Wishes { fresh: 0.99, within_ms: 1e3, read_p99_ms: 1e3, write_p99_ms: 1e3, survive: 0 };
-    let check = |wishes: Wishes, best: Option<(u8, u8)>, instead: &[(Wish, (u8, u8))]| {
-        let world = Published { set: Set::LnkdDisk, n: 3 };
-        let may_fail = |r: u8, w: u8| Some((3 - r).min(3 - w).min(w - 1));
-        let mut dice = SmallRng::seed_from_u64(1);
-        let all = candidates(&world, &wishes, may_fail, &mut dice);
-        let found = all.iter().find(|candidate| candidate.unmet.is_empty());
-        assert_eq!(found.map(|it| (it.r, it.w)), best, "{wishes:?}: {all:?}");
-        if best.is_none() {
-            let all = loosened(&all);
-            let all: Vec<_> = all.iter().map(|(wish, it)| (*wish, (it.r, it.w))).collect();
-            assert_eq!(all, instead, "{wishes:?}");
-        }
+fn cheapest_setting_that_meets_all_targets_is_recommended() {
+    let easy = TuningTargets {
+        fresh: 0.99,
+        within_ms: 1e3,
+        read_p99_ms: 1e3,
+        write_p99_ms: 1e3,
+        survive: 0,
     };
+    let check =
+        |targets: TuningTargets, best: Option<(u8, u8)>, relaxed: &[(TuningTarget, (u8, u8))]| {
+            let model = PublishedLatencies { set: LatencySet::LnkdDisk, n: 3 };
+            let may_fail = |r: u8, w: u8| Some((3 - r).min(3 - w).min(w - 1));
+            let mut rng = SmallRng::seed_from_u64(1);
+            let all = candidates(&model, &targets, may_fail, &mut rng);
+            let found = all.iter().find(|candidate| candidate.unmet.is_empty());
+            assert_eq!(found.map(|it| (it.r, it.w)), best, "{targets:?}: {all:?}");
+            if best.is_none() {
+                let all = relaxations(&all);
+                let all: Vec<_> = all.iter().map(|(target, it)| (*target, (it.r, it.w))).collect();
+                assert_eq!(all, relaxed, "{targets:?}");
+            }
+        };
     check(easy, Some((1, 1)), &[]);
-    // with w = 1 an acknowledged write dies with its node
-    check(Wishes { survive: 1, ..easy }, Some((1, 2)), &[]);
-    // at once: only if reads and writes meet; r = 1 with w = 3 asks least
-    check(Wishes { within_ms: 0.0, fresh: 1.0, ..easy }, Some((1, 3)), &[]);
-    check(Wishes { within_ms: 0.0, fresh: 1.0, survive: 1, ..easy }, Some((2, 2)), &[]);
-    check(Wishes { within_ms: 0.0, fresh: 1.0, write_p99_ms: 9.0, ..easy }, Some((3, 1)), &[]);
-    // no two failures are survived by three copies that must be written twice
-    check(Wishes { survive: 2, ..easy }, None, &[(Wish::Survive, (1, 2))]);
+    // With w = 1, one node failure can lose an acknowledged write.
+    check(TuningTargets { survive: 1, ..easy }, Some((1, 2)), &[]);
+    // Immediate freshness needs overlapping quorums, of which r = 1, w = 3 is the cheapest.
+    check(TuningTargets { within_ms: 0.0, fresh: 1.0, ..easy }, Some((1, 3)), &[]);
+    check(TuningTargets { within_ms: 0.0, fresh: 1.0, survive: 1, ..easy }, Some((2, 2)), &[]);
+    check(
+        TuningTargets { within_ms: 0.0, fresh: 1.0, write_p99_ms: 9.0, ..easy },
+        Some((3, 1)),
+        &[],
+    );
+    // With three replicas, no setting tolerates two failures.
+    check(TuningTargets { survive: 2, ..easy }, None, &[(TuningTarget::Survive, (1, 2))]);
 }

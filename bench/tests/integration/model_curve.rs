@@ -2,9 +2,9 @@
 
 use atoll_bench::Curve;
 
-/// Against a sorted list: over nine orders of magnitude, and with a third of the times at zero.
+/// Covers nine orders of magnitude, with a third of the values at zero.
 #[test]
-fn as_a_sorted_list_would_say() {
+fn quantiles_match_a_sorted_list() {
     for scale in [1e-4, 0.3, 70.0, 1e5] {
         let mut times: Vec<f64> =
             (0..3000).map(|i| f64::from(i * i % 2999 - 1000).max(0.0) * scale).collect();
@@ -24,7 +24,7 @@ fn as_a_sorted_list_would_say() {
 }
 
 #[test]
-fn nothing_and_the_outermost() {
+fn empty_curve_and_extreme_values_are_handled() {
     let mut curve = Curve::default();
     assert_eq!((curve.quantile(0.5), curve.share_up_to(1.0)), (0.0, 0.0));
     curve.add(f64::INFINITY);

@@ -1,34 +1,35 @@
 //! Summaries and HTML pages of runs and sweeps.
 
 use atoll_bench::{
-    Cluster, Conflicts, Distribution, FreshFrom, Machine, MayFail, Probed, Report, SWEEP_SCHEMA,
-    Summary, SweepReport, SweepRow, SweepSkipped, SweepStep, SweepWork, page, sweep_page,
+    BenchReport, ClusterSummary, Conflicts, Distribution, FreshFrom, MachineInfo, MayFail,
+    ProbeDelayStats, ReportSummary, SWEEP_SCHEMA, SweepReport, SweepRow, SweepSkipped, SweepStep,
+    SweepWork, page, sweep_page,
 };
 
-use crate::example::Example;
+use crate::example::SyntheticRun;
 
 /// A page must be small enough to send by mail.
 const PAGE_BYTES_MAX: usize = 300 << 10;
 
-/// Ten minutes with a fault, an hour, a few seconds, and a report with next to nothing in it. With `ATOLL_PAGES=FOLDER`
-/// they are left there to be looked at.
+/// Covers a ten-minute run with a fault, a run without stale reads, one without a timeline, and the
+/// golden report. Set `ATOLL_PAGES=DIR` to save the pages for inspection.
 #[test]
-fn every_page_is_small_and_whole() {
+fn every_page_is_small_and_well_formed() {
     let ten_minutes =
-        Example { seconds: 600, per_s: 300, fault: true, ..Example::default() }.report();
-    let strict = Example { replicas_lag_ms: 0.0, ..Example::default() }.report();
-    let mut old = Example::default().report();
+        SyntheticRun { seconds: 600, per_s: 300, fault: true, ..SyntheticRun::default() }.report();
+    let strict = SyntheticRun { replicas_lag_ms: 0.0, ..SyntheticRun::default() }.report();
+    let mut old = SyntheticRun::default().report();
     old.time_line.clear();
     (old.probes, old.prediction) = (None, None);
     let golden = include_str!("../../golden/report.json");
-    let golden = Report::read(golden.as_bytes()).expect("a golden document");
+    let golden = BenchReport::read(golden.as_bytes()).expect("a golden document");
     for (name, report) in
         [("minutes", ten_minutes), ("strict", strict), ("old", old), ("golden", golden)]
     {
         let page = page(&report);
-        if let Some(folder) = std::env::var_os("ATOLL_PAGES") {
-            let path = std::path::Path::new(&folder).join(name).with_extension("html");
-            std::fs::write(path, &page).expect("a folder that can be written to");
+        if let Some(dir) = std::env::var_os("ATOLL_PAGES") {
+            let path = std::path::Path::new(&dir).join(name).with_extension("html");
+            std::fs::write(path, &page).expect("a writable directory");
         }
         assert!(page.len() < PAGE_BYTES_MAX, "{name}: {} bytes", page.len());
         assert_eq!(page, atoll_bench::page(&report), "the same report is the same page");
@@ -44,31 +45,29 @@ fn every_page_is_small_and_whole() {
     }
 }
 
-/// Conflicts stand there if the bucket is strong, and only then.
 #[test]
-fn conflicts_belong_to_strong_buckets() {
-    let mut report = Example::default().report();
+fn conflicts_are_shown_only_for_strong_buckets() {
+    let mut report = SyntheticRun::default().report();
     assert!(!page(&report).contains("Conflicts"));
-    let conflicts =
-        Conflicts { conditions_not_met: 0, writes_begun_again: 7, reads_prolonged: 1234 };
+    let conflicts = Conflicts { conditions_not_met: 0, writes_retried: 7, reads_prolonged: 1234 };
     report.conflicts = Some(conflicts);
-    (report.configuration.strong, report.configuration.bucket) = (true, Some("seats".into()));
+    (report.configuration.strong, report.configuration.bucket) = (true, Some("orders".into()));
     let page = page(&report);
-    for expected in ["Conflicts", "1,234 of ", "seats", "strong: "] {
+    for expected in ["Conflicts", "1,234 of ", "orders", "strong: "] {
         assert!(page.contains(expected), "{expected}");
     }
-    let again = Report::read(serde_json::to_string(&report).expect("plain data").as_bytes());
-    assert_eq!(again.expect("as it was written").conflicts, Some(conflicts));
+    let again = BenchReport::read(serde_json::to_string(&report).expect("plain data").as_bytes());
+    assert_eq!(again.expect("the report round-trips").conflicts, Some(conflicts));
 }
 
-/// A report may come from anywhere: no text in it becomes a part of the page.
+/// A report may come from an untrusted source.
 #[test]
-fn a_report_cannot_smuggle_anything_in() {
-    let mut report = Example { fault: true, ..Example::default() }.report();
+fn report_text_cannot_inject_html() {
+    let mut report = SyntheticRun { fault: true, ..SyntheticRun::default() }.report();
     let evil = "<img src=x onerror=alert(1)>\"'&";
     report.version = evil.into();
     report.command = Some(evil.into());
-    report.faults[0].what = evil.into();
+    report.faults[0].description = evil.into();
     report.machine.os = evil.into();
     report.reads.errors.insert(evil.into(), 1);
     report.nodes.silent.insert(evil.into(), evil.into());
@@ -78,45 +77,45 @@ fn a_report_cannot_smuggle_anything_in() {
 }
 
 #[test]
-fn the_headline_says_the_most_important_thing() {
-    let check = |judged: u64, stale: u64, expected: &str| {
-        let mut report = Example::default().report();
-        (report.staleness.judged, report.staleness.stale) = (judged, stale);
-        assert_eq!(Summary::of_run(&report).headline, expected);
+fn headline_summarizes_staleness() {
+    let check = |checked: u64, stale: u64, expected: &str| {
+        let mut report = SyntheticRun::default().report();
+        (report.staleness.checked, report.staleness.stale) = (checked, stale);
+        assert_eq!(ReportSummary::from_run(&report).headline, expected);
     };
     check(120_000, 0, "None of 120,000 reads was stale");
     check(120_000, 13, "1 read in 9,231 was stale");
     check(100, 50, "1 read in 2 was stale");
     check(100, 81, "81.00 % of the reads were stale");
-    let mut report = Example::default().report();
-    (report.reads.count, report.writes.count, report.staleness.judged) = (0, 0, 0);
-    report.probes.as_mut().unwrap().after = vec![Probed::new(0, 9, 100, 90)];
-    assert_eq!(Summary::of_run(&report).headline, "1 read in 10 was stale");
+    let mut report = SyntheticRun::default().report();
+    (report.reads.count, report.writes.count, report.staleness.checked) = (0, 0, 0);
+    report.probes.as_mut().unwrap().after = vec![ProbeDelayStats::new(0, 9, 100, 90)];
+    assert_eq!(ReportSummary::from_run(&report).headline, "1 read in 10 was stale");
     report.probes = None;
-    assert_eq!(Summary::of_run(&report).headline, "Nothing succeeded");
+    assert_eq!(ReportSummary::from_run(&report).headline, "No operation succeeded");
 }
 
-/// Whatever the load generator says against itself is said before the figures.
 #[test]
-fn what_speaks_against_a_run_is_said() {
-    let mut report = Example { fault: true, ..Example::default() }.report();
+fn summary_lists_all_warnings() {
+    let mut report = SyntheticRun { fault: true, ..SyntheticRun::default() }.report();
     report.interrupted = true;
-    (report.ended_early, report.silent_since_s) = (Some("nobody answered".into()), Some(12.0));
+    (report.ended_early, report.stalled_since_s) =
+        (Some("the cluster stopped responding".into()), Some(12.0));
     report.configuration.length_s = 60.0;
-    report.load_generator.judgement = Some("no time to spare".into());
-    let marks = Summary::of_run(&report).warnings.join("\n");
+    report.load_generator.warning = Some("generator saturated".into());
+    let marks = ReportSummary::from_run(&report).warnings.join("\n");
     for expected in [
         "interrupted after 20 of 60 s",
-        "nobody answered",
-        "from 12.0 s on nothing succeeded",
+        "the cluster stopped responding",
+        "no operation succeeded after 12.0 s",
         "operations failed",
-        "no time to spare",
+        "generator saturated",
     ] {
         assert!(marks.contains(expected), "{marks}");
     }
 }
 
-/// Three owners, all nine settings: the more answers, the slower and the fresher.
+/// Returns a sweep of all nine settings for three replicas. Larger quorums are slower and fresher.
 fn sweep() -> SweepReport {
     let row = |r: u8, w: u8| {
         let stale = if r + w > 3 { 0 } else { [0, 0, 900, 120][usize::from(r + w)] / u64::from(r) };
@@ -135,7 +134,7 @@ fn sweep() -> SweepReport {
             consistency: if r + w > 3 { "strict" } else { "eventual" }.into(),
             knee,
             knee_passed: w != 3,
-            fresh_at_0: Some(Probed::new(0, 40, 3000, 3000 - stale)),
+            fresh_at_0: Some(ProbeDelayStats::new(0, 40, 3000, 3000 - stale)),
             fresh_99_9: (r + w > 3).then_some(FreshFrom { t_us: 0, reads: 3000, certain: true }),
             may_fail: MayFail { read: Some(3 - r), write: Some(3 - w), without_loss: w - 1 },
             on_front: r + w <= 4,
@@ -147,8 +146,8 @@ fn sweep() -> SweepReport {
         schema: SWEEP_SCHEMA.into(),
         version: "1.2.3".into(),
         interrupted: false,
-        cluster: Cluster { id: "0f".repeat(16), epoch: 1, nodes: 5, replicas: 3 },
-        machine: Machine::this(),
+        cluster: ClusterSummary { id: "0f".repeat(16), epoch: 1, nodes: 5, replicas: 3 },
+        machine: MachineInfo::detect(),
         work: SweepWork {
             keys: 10_000,
             value_bytes: 1024,
@@ -157,24 +156,24 @@ fn sweep() -> SweepReport {
             step_s: 3.0,
         },
         rows: (1..=3).flat_map(|r| (1..=3).map(move |w| row(r, w))).collect(),
-        skipped: vec![SweepSkipped { n: 3, r: 4, w: 1, why: "r > n <3>".into(), failed: false }],
+        skipped: vec![SweepSkipped { n: 3, r: 4, w: 1, reason: "r > n <3>".into(), failed: false }],
     }
 }
 
-/// Each setting has its mark and its row, and one that was not measured its reason. With `ATOLL_PAGES=FOLDER` the page is
-/// left there to be looked at.
+/// A skipped setting is listed with its reason. Set `ATOLL_PAGES=DIR` to save the page for
+/// inspection.
 #[test]
-fn each_setting_has_a_mark() {
+fn each_setting_has_a_marker_and_a_row() {
     let report = sweep();
     let page = sweep_page(&report);
-    if let Some(folder) = std::env::var_os("ATOLL_PAGES") {
-        let path = std::path::Path::new(&folder).join("sweep.html");
-        std::fs::write(path, &page).expect("a folder that can be written to");
+    if let Some(dir) = std::env::var_os("ATOLL_PAGES") {
+        let path = std::path::Path::new(&dir).join("sweep.html");
+        std::fs::write(path, &page).expect("a writable directory");
     }
     assert!(page.len() < PAGE_BYTES_MAX, "{} bytes", page.len());
     for row in &report.rows {
-        // in two drawings as a tip, and in the figure's table; all have the same n, which the
-        // drawings' names leave out
+        // The name appears in the tooltips of both drawings and in the table. The labels omit n,
+        // because it is the same for all rows.
         let name = format!("n={} r={} w={}", row.n, row.r, row.w);
         assert!(page.matches(&name).count() >= 3, "{name}");
         assert!(
@@ -187,7 +186,7 @@ fn each_setting_has_a_mark() {
 }
 
 #[test]
-fn an_empty_sweep_has_no_picture() {
+fn empty_sweep_has_no_chart() {
     let page = sweep_page(&SweepReport { rows: Vec::new(), ..sweep() });
     assert!(page.contains("No setting was measured") && !page.contains("<svg"));
 }

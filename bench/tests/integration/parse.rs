@@ -22,9 +22,9 @@ fn numbers_may_have_units() {
     }
 }
 
-/// A mix is whole, or it is refused; parts may be left out, and come in any order.
+/// Parts may be omitted and may appear in any order.
 #[test]
-fn a_mix_is_whole() {
+fn mix_must_add_up_to_100_percent() {
     let mix = |text: &str| text.parse::<Mix>().ok().map(|mix| [mix.read, mix.insert, mix.rmw]);
     assert_eq!(mix("read=100"), Some([1.0, 0.0, 0.0]));
     assert_eq!(mix("update=100"), Some([0.0, 0.0, 0.0]));
@@ -35,7 +35,7 @@ fn a_mix_is_whole() {
 }
 
 #[test]
-fn distributions_have_names() {
+fn distribution_names_are_parsed() {
     let hotspot =
         |ops_percent, keys_percent| Ok(Distribution::Hotspot { ops_percent, keys_percent });
     assert_eq!(distribution("latest"), Ok(Distribution::Latest));

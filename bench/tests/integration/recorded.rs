@@ -1,105 +1,119 @@
-//! Recorded runs against nodes that pretend: do the judges find in the history what the nodes did?
+//! Tests that the checkers detect the faults of fake nodes in a recorded history.
 
 use std::{collections::BTreeSet, fs::File, future::pending, io::BufReader, time::Duration};
 
-use atoll_bench::{Arrivals, Distribution, OpenLoop, Pace, Report, Run, RunError, run};
-use atoll_check::{Event, Judge, Promise, Verdict, What, read_history};
+use atoll_bench::{
+    Arrivals, BenchError, BenchReport, Distribution, LoadPace, OpenLoop, RunSettings, run,
+};
+use atoll_check::{CheckResult, Checker, HistoryEvent, Property, RegisterOperation, read_history};
 use atoll_client::QuorumRequest;
 
-use crate::standin::{Fault, StandIn};
+use crate::fake_cluster::{FakeCluster, FakeFault};
 
-fn tiny() -> Run {
+fn tiny() -> RunSettings {
     let strict = QuorumRequest { sloppy: Some(false), ..QuorumRequest::default() };
-    Run {
+    RunSettings {
         length: Duration::from_millis(300),
         warmup: Duration::from_millis(50),
-        pace: Pace::Closed(Some(8)),
+        pace: LoadPace::Closed(Some(8)),
         keys: 40,
         value_bytes: 100,
         timeout: Duration::from_secs(30),
         quorum: strict,
-        ..Run::default()
+        ..RunSettings::default()
     }
 }
 
-/// Records a run and judges it, whatever the receipts of pretenders show.
-fn recorded(fault: Fault, settings: Run) -> (Report, Vec<Event>, Verdict) {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("history.jsonl");
-    let settings = Run { history: Some(file.clone()), ..settings };
+/// Records a run and checks its history, ignoring the fake nodes' receipts.
+fn recorded(
+    fault: FakeFault,
+    settings: RunSettings,
+) -> (BenchReport, Vec<HistoryEvent>, CheckResult) {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("history.jsonl");
+    let settings = RunSettings { history: Some(file.clone()), ..settings };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let report = runtime.block_on(async {
-        let nodes = StandIn::start(fault);
+        let nodes = FakeCluster::start(fault);
         run(&settings, &nodes.profile, pending()).await.unwrap()
     });
-    let mut judge = Judge::new();
+    let mut checker = Checker::new();
     let lines = BufReader::new(File::open(&file).unwrap());
-    let events: Vec<Event> = read_history(lines).map(|event| event.unwrap()).collect();
-    events.iter().for_each(|event| judge.hear(event).unwrap());
-    let mut verdict = judge.verdict();
-    verdict.broken.remove(&Promise::ReceiptsTrue);
+    let events: Vec<HistoryEvent> = read_history(lines).map(|event| event.unwrap()).collect();
+    events.iter().for_each(|event| checker.observe(event).unwrap());
+    let mut verdict = checker.verdict();
+    verdict.violation_counts.remove(&Property::ReceiptsAccurate);
     (report, events, verdict)
 }
 
-/// Whatever the load, an honest cluster is found to be so, nothing that counted is missing from the history, and each
-/// write says what it had seen.
+/// For every workload, the history has no violations, contains every counted operation, and gives
+/// the context of each write.
 #[test]
-fn an_honest_cluster_is_acquitted() {
-    let check = |settings: Run| {
-        let (report, events, verdict) = recorded(Fault::None, settings);
+fn correct_cluster_has_no_violations() {
+    let check = |settings: RunSettings| {
+        let (report, events, verdict) = recorded(FakeFault::None, settings);
         assert!(verdict.is_clean(), "{:#?}", verdict.violations);
-        let figures = verdict.figures;
-        assert!(figures.reads >= report.reads.count, "{figures:?}");
-        assert!(figures.acknowledged >= report.writes.count, "{figures:?}");
-        assert!(figures.promised_reads > figures.reads / 10, "{figures:?}");
-        assert_eq!(figures.silent, 0);
-        let blind = events
-            .iter()
-            .filter(|event| matches!(event, Event::Begin { what: What::Put, seen: None, .. }));
+        let stats = verdict.stats;
+        assert!(stats.reads >= report.reads.count, "{stats:?}");
+        assert!(stats.acknowledged >= report.writes.count, "{stats:?}");
+        assert!(stats.guaranteed_reads > stats.reads / 10, "{stats:?}");
+        assert_eq!(stats.unanswered, 0);
+        let blind = events.iter().filter(|event| {
+            matches!(
+                event,
+                HistoryEvent::Begin { operation: RegisterOperation::Put, context_from: None, .. }
+            )
+        });
         let firsts = 2 * 40 + report.keys_inserted as usize;
         assert!(blind.count() <= firsts, "each key has one first put, or two that overlap");
     };
     let rate = OpenLoop { rate: 2000, arrivals: Arrivals::Poisson, outstanding_max: 1000 };
     check(tiny());
-    check(Run { preload: false, ..tiny() });
-    check(Run { pace: Pace::Open(rate), keys: 64, ..tiny() });
-    check(Run { insert_ratio: 0.2, distribution: Distribution::Latest, ..tiny() });
-    check(Run { rmw_ratio: 0.5, ..tiny() });
-    check(Run { rmw_ratio: 0.3, insert_ratio: 0.1, pace: Pace::Open(rate), keys: 64, ..tiny() });
+    check(RunSettings { preload: false, ..tiny() });
+    check(RunSettings { pace: LoadPace::Open(rate), keys: 64, ..tiny() });
+    check(RunSettings { insert_ratio: 0.2, distribution: Distribution::Latest, ..tiny() });
+    check(RunSettings { rmw_ratio: 0.5, ..tiny() });
+    check(RunSettings {
+        rmw_ratio: 0.3,
+        insert_ratio: 0.1,
+        pace: LoadPace::Open(rate),
+        keys: 64,
+        ..tiny()
+    });
 }
 
-/// A node that is stuck shows values that had been replaced; one without memory shows nothing. Both break what strict
-/// quorums promise, and only that.
+/// A stuck node returns replaced values, and a node without data returns nothing. Both violate only
+/// the guarantees of strict quorums.
 #[test]
-fn what_nodes_do_wrong_is_found() {
-    let broken = |fault| {
-        let (_, _, verdict) = recorded(fault, Run { read_ratio: 0.8, ..tiny() });
-        verdict.broken.into_keys().collect::<BTreeSet<Promise>>()
+fn stuck_or_empty_nodes_cause_violations() {
+    let violated = |fault| {
+        let (_, _, verdict) = recorded(fault, RunSettings { read_ratio: 0.8, ..tiny() });
+        verdict.violation_counts.into_keys().collect::<BTreeSet<Property>>()
     };
-    assert_eq!(broken(Fault::Amnesia), [Promise::ReadsSeeWrites].into());
-    let stuck = [Promise::ReadsSeeWrites, Promise::NoResurrection];
-    assert_eq!(broken(Fault::OneIsStuck), stuck.into());
+    assert_eq!(violated(FakeFault::EmptyReads), [Property::ReadsSeeWrites].into());
+    let stuck = [Property::ReadsSeeWrites, Property::NoResurrection];
+    assert_eq!(violated(FakeFault::OneIsStuck), stuck.into());
 }
 
-/// Writes that happened and were never answered for are nobody's fault: they may be seen, or not. Without a preload, which would
-/// end the run if one key were out of luck several times.
+/// Such writes may or may not be visible. There is no preload, because repeated failures on one key
+/// would end the run.
 #[test]
-fn writes_with_an_unknown_end_are_acquitted() {
-    let settings = Run { preload: false, ..tiny() };
-    let (_, _, verdict) = recorded(Fault::WritesVanishFromSight, settings);
+fn writes_with_unknown_outcome_cause_no_violations() {
+    let settings = RunSettings { preload: false, ..tiny() };
+    let (_, _, verdict) = recorded(FakeFault::LostWriteAcks, settings);
     assert!(verdict.is_clean(), "{:#?}", verdict.violations);
-    assert!(verdict.figures.unknown + verdict.figures.silent > 0, "{:?}", verdict.figures);
+    assert!(verdict.stats.unknown + verdict.stats.unanswered > 0, "{:?}", verdict.stats);
 }
 
-/// A history that cannot be begun is refused before anything is written to the cluster.
+/// The run fails before anything is written to the cluster.
 #[test]
-fn a_file_that_exists_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let settings = Run { history: Some(folder.path().to_owned()), ..tiny() };
+fn existing_history_path_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = RunSettings { history: Some(dir.path().to_owned()), ..tiny() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let refused = runtime.block_on(async {
-        let nodes = StandIn::start(Fault::None);
+        let nodes = FakeCluster::start(FakeFault::None);
         run(&settings, &nodes.profile, pending()).await.unwrap_err()
     });
-    assert!(matches!(refused, RunError::History { .. }), "{refused}");
+    assert!(matches!(refused, BenchError::History { .. }), "{refused}");
 }

@@ -1,34 +1,37 @@
-//! A client whose requests are refused, against nodes that only pretend.
+//! Tests client-side throttling against overloaded fake nodes.
 
 use std::sync::Arc;
 
 use atoll_client::{Client, Options, RequestError};
 
-use crate::standin::{Fault, StandIn};
+use crate::fake_cluster::{FakeCluster, FakeFault};
 use tokio::task::JoinSet;
 
-/// Asks so often at the same time. Gives how many requests were not even sent.
-async fn held_back(client: &Arc<Client>, requests: usize, options: &Options) -> usize {
-    let mut under_way = JoinSet::new();
+/// Sends `requests` concurrent requests and returns how many were throttled.
+async fn count_throttled(client: &Arc<Client>, requests: usize, options: &Options) -> usize {
+    let mut in_flight = JoinSet::new();
     for _ in 0..requests {
         let (client, options) = (client.clone(), options.clone());
-        under_way.spawn(async move { client.get(b"key", &options).await.expect_err("refused") });
+        in_flight.spawn(async move { client.get(b"key", &options).await.expect_err("refused") });
     }
-    let errors = under_way.join_all().await;
-    errors.iter().filter(|error| matches!(error, RequestError::HeldBack)).count()
+    let errors = in_flight.join_all().await;
+    errors.iter().filter(|error| matches!(error, RequestError::Throttled)).count()
 }
 
-/// Nodes that refuse everything for want of time are spared most of what comes next, unless the client insists.
 #[tokio::test]
-async fn who_is_refused_is_held_back_unless_he_insists() {
-    let nodes = StandIn::start(Fault::TooBusy);
+async fn client_throttles_after_overload_errors_unless_disabled() {
+    let nodes = FakeCluster::start(FakeFault::TooBusy);
     let client = Arc::new(Client::connect(&nodes.profile).await.unwrap());
-    let (plain, insists) = (Options::default(), Options { insist: true, ..Options::default() });
-    assert_eq!(held_back(&client, 30, &plain).await, 0, "a few refusals change nothing");
-    let mut most = 0;
+    let (plain, insists) =
+        (Options::default(), Options { bypass_throttle: true, ..Options::default() });
+    assert_eq!(count_throttled(&client, 30, &plain).await, 0, "a few refusals change nothing");
+    let mut max_throttled = 0;
     for _ in 0..5 {
-        most = most.max(held_back(&client, 1000, &plain).await);
+        max_throttled = max_throttled.max(count_throttled(&client, 1000, &plain).await);
     }
-    assert!((500..1000).contains(&most), "{most}: a few are sent, to see whether it goes on");
-    assert_eq!(held_back(&client, 1000, &insists).await, 0);
+    assert!(
+        (500..1000).contains(&max_throttled),
+        "{max_throttled}: a few are still sent, to detect recovery"
+    );
+    assert_eq!(count_throttled(&client, 1000, &insists).await, 0);
 }

@@ -1,15 +1,16 @@
 //! Tests of `bench/src/report/fresh.rs`.
 
-use atoll_bench::{Interval, Probed, Probes};
+use atoll_bench::{ConfidenceInterval, ProbeDelayStats, Probes};
 
-/// The examples of R. G. Newcombe, Two-sided Confidence Intervals for the Single Proportion, Statistics in Medicine 17,
-/// 1998, table I; and the edges, where the interval does not leave 0 to 1 and is never a point.
+/// The examples of R. G. Newcombe, Two-sided Confidence Intervals for the Single Proportion,
+/// Statistics in Medicine 17, 1998, table I; and the edges, where the interval does not leave 0 to
+/// 1 and is never a point.
 #[test]
-fn intervals_are_wilsons() {
-    let check = |hits, of, low: f64, high: f64| {
-        let found = Interval::wilson(hits, of);
+fn wilson_intervals_match_published_examples() {
+    let check = |hits, trials, low: f64, high: f64| {
+        let found = ConfidenceInterval::wilson(hits, trials);
         let near = |one: f64, other: f64| (one - other).abs() < 1e-4;
-        assert!(near(found.low, low) && near(found.high, high), "{hits}/{of}: {found:?}");
+        assert!(near(found.low, low) && near(found.high, high), "{hits}/{trials}: {found:?}");
     };
     check(81, 263, 0.2553, 0.3662);
     check(15, 148, 0.0624, 0.1605);
@@ -20,20 +21,21 @@ fn intervals_are_wilsons() {
     check(0, 0, 0.0, 1.0);
 }
 
-/// All fresh of 300 is no proof of more than 99 %, and of one or two it is none at all.
+/// 300 fresh reads establish at most 99 %, and one or two establish nothing.
 #[test]
-fn nobody_claims_more_than_he_has_seen() {
+fn ceiling_follows_the_rule_of_three() {
     for (reads, expected) in [(0, 0.0), (2, 0.0), (300, 0.99), (3000, 0.999)] {
-        let found = Probed::new(0, 0, reads, reads).ceiling();
+        let found = ProbeDelayStats::new(0, 0, reads, reads).ceiling();
         assert!((found - expected).abs() < 1e-12, "{reads}: {found}");
     }
 }
 
-/// From when on 99 % are fresh. Each probe is (t, reads, fresh).
+/// Finds the delay for 99 % freshness. Each probe is (t, reads, fresh).
 #[test]
-fn the_first_time_that_stays_fresh_counts() {
+fn fresh_from_is_the_first_delay_that_stays_fresh() {
     let check = |probes: &[(u64, u64, u64)], expected: Option<(u64, u64, bool)>| {
-        let after = probes.iter().map(|(t, reads, fresh)| Probed::new(*t, *t, *reads, *fresh));
+        let after =
+            probes.iter().map(|(t, reads, fresh)| ProbeDelayStats::new(*t, *t, *reads, *fresh));
         let probes = Probes { after: after.collect(), ..Probes::default() };
         let found = probes.fresh_from(0.99);
         assert_eq!(found.map(|it| (it.t_us, it.reads, it.certain)), expected, "{probes:?}");

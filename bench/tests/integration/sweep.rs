@@ -1,38 +1,46 @@
-//! Tiny sweeps against nodes that pretend.
+//! Short sweeps against fake nodes.
 
 use std::{cell::Cell, future::pending, time::Duration};
 
-use atoll_bench::{Run, RunError, Sweep, SweepReport, sweep};
+use atoll_bench::{BenchError, RunSettings, SweepReport, SweepSettings, sweep};
 
-use crate::standin::{Fault, StandIn};
+use crate::fake_cluster::{FakeCluster, FakeFault};
 
-fn tiny(r: &[u8]) -> Sweep {
-    let work = Run {
+fn tiny(r: &[u8]) -> SweepSettings {
+    let work = RunSettings {
         length: Duration::from_millis(500),
         warmup: Duration::ZERO,
         keys: 64,
         value_bytes: 100,
-        ..Run::default()
+        ..RunSettings::default()
     };
-    Sweep { work, n: vec![3], r: r.into(), w: vec![2], rates: vec![200, 400], overload: false }
+    SweepSettings {
+        work,
+        n: vec![3],
+        r: r.into(),
+        w: vec![2],
+        rates: vec![200, 400],
+        overload: false,
+    }
 }
 
-fn swept(
-    settings: &Sweep,
+fn run_sweep(
+    settings: &SweepSettings,
     stop: impl Future<Output = ()>,
-    say: impl FnMut(String),
-) -> Result<SweepReport, RunError> {
+    on_progress: impl FnMut(String),
+) -> Result<SweepReport, BenchError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let nodes = StandIn::start(Fault::None);
-        sweep(settings, &nodes.profile, stop, say).await
+        let nodes = FakeCluster::start(FakeFault::None);
+        sweep(settings, &nodes.profile, stop, on_progress).await
     })
 }
 
-/// Each setting that can be has a row with all rates, the others are named, and what fails is worked out by arithmetic.
+/// Each valid setting has a row with all rates and a computed fault tolerance. Invalid settings are
+/// listed as skipped.
 #[test]
 fn each_setting_has_its_row() {
-    let report = swept(&tiny(&[1, 2, 4]), pending(), drop).unwrap();
+    let report = run_sweep(&tiny(&[1, 2, 4]), pending(), drop).unwrap();
     assert!(!report.interrupted);
     let settings: Vec<_> = report.rows.iter().map(|row| (row.n, row.r, row.w)).collect();
     assert_eq!(settings, [(3, 1, 2), (3, 2, 2)]);
@@ -40,8 +48,8 @@ fn each_setting_has_its_row() {
     for row in &report.rows {
         assert_eq!(row.steps.iter().map(|step| step.rate).collect::<Vec<_>>(), [200, 400]);
         assert!(row.steps.contains(&row.knee) && row.knee.ops_per_s > 0.0, "{row:?}");
-        let at_once = row.fresh_at_0.expect("probes read at once first");
-        assert!(at_once.reads > 0 && at_once.fresh == at_once.reads, "{at_once:?}");
+        let immediate = row.fresh_at_0.expect("the first probe has no delay");
+        assert!(immediate.reads > 0 && immediate.fresh == immediate.reads, "{immediate:?}");
         assert_eq!((row.may_fail.read, row.may_fail.without_loss), (Some(3 - row.r), 1));
     }
     assert!(report.rows.iter().any(|row| row.on_front));
@@ -50,27 +58,28 @@ fn each_setting_has_its_row() {
     assert_eq!((read.schema.as_str(), read.rows), ("atoll.bench-sweep/v1", report.rows));
 }
 
-/// Stopped while the second setting is measured: the first one is reported. Stopped before: there is nothing to report.
+/// A sweep interrupted during the second setting reports the first. One interrupted at the start
+/// returns an error.
 #[test]
-fn an_interrupted_sweep_reports_what_it_has() {
+fn interrupted_sweep_reports_the_finished_settings() {
     let second = Cell::new(false);
     let until_second = async {
         while !second.get() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    let say = |what: String| second.set(second.get() || what.starts_with("2 of 2"));
-    let report = swept(&tiny(&[1, 2]), until_second, say).unwrap();
+    let on_progress = |message: String| second.set(second.get() || message.starts_with("2 of 2"));
+    let report = run_sweep(&tiny(&[1, 2]), until_second, on_progress).unwrap();
     assert!(report.interrupted);
     assert_eq!(report.rows.iter().map(|row| row.r).collect::<Vec<_>>(), [1]);
-    assert!(matches!(swept(&tiny(&[1]), async {}, drop), Err(RunError::Interrupted)));
+    assert!(matches!(run_sweep(&tiny(&[1]), async {}, drop), Err(BenchError::Interrupted)));
 }
 
 #[test]
 fn overload_sweep_measures_every_rate_and_reads_keys_back() {
     let rates = vec![200, 400, 200];
-    let settings = Sweep { overload: true, rates: rates.clone(), ..tiny(&[]) };
-    let report = swept(&settings, pending(), drop).unwrap();
+    let settings = SweepSettings { overload: true, rates: rates.clone(), ..tiny(&[]) };
+    let report = run_sweep(&settings, pending(), drop).unwrap();
     let [row] = &report.rows[..] else { panic!("r defaults to a majority: {:?}", report.rows) };
     assert_eq!(row.overload.iter().map(|step| step.arriving_per_s).collect::<Vec<_>>(), rates);
     for step in &row.overload {

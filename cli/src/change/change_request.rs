@@ -3,16 +3,16 @@
 use std::net::SocketAddr;
 
 use atoll_client::NodeId;
-use atoll_ring::{Rejected, Wish};
+use atoll_ring::{Rejected, TopologyChange};
 use clap::Args;
 
-use super::{Commit, rejected};
+use super::{CommitOptions, rejected};
 use crate::{
-    exit::{Failed, Result},
-    output::Format,
+    exit::{CliError, CliResult},
+    output::OutputFormat,
 };
 
-/// Options that decide whether and how a change is committed.
+/// The options that control whether and how a topology change is committed.
 #[derive(Args, Clone, Copy)]
 pub struct ChangeOptions {
     /// Show the plan without committing it; redirect the output to save it for `atoll ring commit`
@@ -21,38 +21,43 @@ pub struct ChangeOptions {
 
     /// The options of the commit.
     #[command(flatten)]
-    pub commit: Commit,
+    pub commit: CommitOptions,
 }
 
 impl ChangeOptions {
     /// Plans a change, and commits it unless this is a dry run.
-    pub async fn apply(self, wish: Wish, cluster: Option<&str>, format: Format) -> Result<()> {
+    pub async fn apply(
+        self,
+        topology_change: TopologyChange,
+        cluster: Option<&str>,
+        format: OutputFormat,
+    ) -> CliResult<()> {
         if self.dry_run {
-            return crate::ring::plan::dry_run(&wish, cluster, format).await;
+            return crate::ring::plan::dry_run(&topology_change, cluster, format).await;
         }
         let client = super::connect(cluster).await?;
-        let done = super::make(&client, wish, self.commit, format).await;
+        let result = super::plan_and_commit(&client, topology_change, self.commit, format).await;
         client.close().await;
-        done
+        result
     }
 }
 
 /// The arguments of `cluster alter`.
 #[derive(Args)]
 #[command(group = clap::ArgGroup::new("property").required(true))]
-pub struct AlterArgs {
-    /// The node, e.g. n2
+pub struct NodeAlterArgs {
+    /// Node to alter, e.g. n2
     pub node: NodeId,
 
-    /// Its share of the data relative to the other nodes; at least 1
+    /// Share of the data relative to the other nodes; at least 1
     #[arg(long, group = "property")]
     weight: Option<u32>,
 
-    /// Its failure domain
+    /// Failure domain, e.g. a rack or availability zone
     #[arg(long, group = "property")]
     zone: Option<String>,
 
-    /// The address at which the other nodes reach it; the node must be stopped
+    /// Address at which the other nodes reach this node; the node must be stopped
     #[arg(long, value_name = "IP:PORT", group = "property", conflicts_with_all = ["dry_run", "wait"])]
     pub address: Option<SocketAddr>,
 
@@ -61,26 +66,28 @@ pub struct AlterArgs {
     pub options: ChangeOptions,
 }
 
-impl AlterArgs {
+impl NodeAlterArgs {
     /// Returns the change of weight or zone.
-    pub fn wish(&self) -> Result<Wish> {
+    pub fn topology_change(&self) -> CliResult<TopologyChange> {
         let node = self.node;
         match self.weight {
             Some(0) => Err(rejected(&Rejected::WeightZero { node })),
-            Some(weight) => Ok(Wish::Reweight { node, weight }),
-            None => Ok(Wish::Rezone { node, zone: zone(self.zone.as_deref().unwrap_or(""))? }),
+            Some(weight) => Ok(TopologyChange::Reweight { node, weight }),
+            None => {
+                Ok(TopologyChange::Rezone { node, zone: zone(self.zone.as_deref().unwrap_or(""))? })
+            }
         }
     }
 }
 
-/// A zone's name: it stands in tables and on command lines.
-pub fn zone(name: &str) -> Result<String> {
-    let is_good = (1..=64).contains(&name.len())
+/// Validates a zone name, which must be usable in tables and on command lines.
+pub fn zone(name: &str) -> CliResult<String> {
+    let is_valid = (1..=64).contains(&name.len())
         && !name.contains(|letter: char| letter.is_whitespace() || letter.is_control());
-    if is_good {
+    if is_valid {
         Ok(name.to_owned())
     } else {
-        let what = format!("{name:?} is no zone: 1 to 64 bytes without spaces");
-        Err(Failed::refused(what))
+        let message = format!("invalid zone {name:?}: expected 1 to 64 bytes without spaces");
+        Err(CliError::refused(message))
     }
 }

@@ -1,6 +1,6 @@
-//! Staying with a change until everything has moved, with a line that says how far it is.
+//! Waits for a topology change to complete and shows its progress.
 //!
-//! Ctrl-C ends only the looking: what was committed goes on.
+//! Ctrl-C stops only the waiting; the committed change continues.
 
 use std::{
     io::{IsTerminal as _, Write as _},
@@ -10,111 +10,116 @@ use std::{
 
 use atoll_client::{Client, MovesReport, NodeId, View};
 use atoll_output::ring::frozen;
-use atoll_ring::Wish;
+use atoll_ring::TopologyChange;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    change::{ANSWER_LIMIT, Parties},
-    exit::Result,
+    change::{AffectedNodes, NODE_TIMEOUT},
+    exit::CliResult,
 };
 
-/// Between two looks.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The interval between progress requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often the line is repeated where it cannot be drawn over.
-const SAY_EVERY: Duration = Duration::from_secs(10);
+/// The interval between progress lines when stderr is not a terminal.
+const PRINT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Stays until nothing moves any more, and whoever the wish sends away is gone.
-pub async fn until_still(client: &Arc<Client>, wish: &Wish) -> Result<()> {
-    let goes = Parties::of(wish).goes;
-    let mut line = Line::new();
+/// Waits until all partitions have moved and the leaving node, if any, has been removed.
+pub async fn until_complete(
+    client: &Arc<Client>,
+    topology_change: &TopologyChange,
+) -> CliResult<()> {
+    let leaving = AffectedNodes::for_change(topology_change).leaving;
+    let mut line = ProgressLine::new();
     loop {
-        let view = client.refresh(ANSWER_LIMIT).await;
-        let stays = goes.filter(|node| view.member(*node).is_some());
-        if left(&view) == 0 && stays.is_none() {
-            line.end();
+        let view = client.refresh(NODE_TIMEOUT).await;
+        let still_leaving = leaving.filter(|node| view.member(*node).is_some());
+        if remaining_moves(&view) == 0 && still_leaving.is_none() {
+            line.clear();
             eprintln!("done at epoch {}", view.epoch());
             return Ok(());
         }
-        let reports = client.moves(ANSWER_LIMIT).await;
-        let answered = reports.iter().filter_map(|(_, report)| report.as_ref().ok());
-        let mut said = progress(&view, &answered.collect::<Vec<_>>(), stays);
-        for (silent, _) in reports.iter().filter(|(_, report)| report.is_err()) {
-            said += &format!("; {silent} does not answer"); // short: a line that wraps cannot be drawn over
+        let reports = client.moves(NODE_TIMEOUT).await;
+        let responses = reports.iter().filter_map(|(_, report)| report.as_ref().ok());
+        let mut summary = progress(&view, &responses.collect::<Vec<_>>(), still_leaving);
+        for (unreachable, _) in reports.iter().filter(|(_, report)| report.is_err()) {
+            // keep it short: a wrapped line cannot be redrawn
+            summary += &format!("; {unreachable} is unreachable");
         }
-        line.say(&said);
-        sleep(LOOK_EVERY).await;
+        line.update(&summary);
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Partitions that move or shall.
-pub fn left(view: &View) -> usize {
+/// Returns the number of partitions that are moving or waiting to move.
+pub fn remaining_moves(view: &View) -> usize {
     view.moves().len() + view.wanted().keys().filter(|at| !view.moves().contains_key(at)).count()
 }
 
-/// How far it is, in one line.
-pub fn progress(view: &View, reports: &[&MovesReport], stays: Option<NodeId>) -> String {
-    let (moving, wanted) = (view.moves().len(), left(view) - view.moves().len());
-    let mut line = match (left(view), stays) {
+/// Formats the progress as one line.
+pub fn progress(view: &View, reports: &[&MovesReport], still_leaving: Option<NodeId>) -> String {
+    let (moving, pending) = (view.moves().len(), remaining_moves(view) - view.moves().len());
+    let mut line = match (remaining_moves(view), still_leaving) {
         (0, Some(node)) => {
             let hints: u64 = reports.iter().map(|report| report.hints).sum();
-            format!("{node} has given everything away and goes; {hints} hints are kept")
+            format!("{node} has handed off all partitions and is leaving; {hints} hints pending")
         }
-        (_, _) => format!("{moving} partitions moving, {wanted} waiting for their turn"),
+        (_, _) => format!("{moving} partitions moving, {pending} pending"),
     };
-    let moves: Vec<_> = reports.iter().filter_map(|report| report.read()).flatten().collect();
-    let keys: u64 = moves.iter().filter(|one| one.joins).map(|one| one.keys.0).sum();
+    let moves: Vec<_> =
+        reports.iter().filter_map(|report| report.decode_moves()).flatten().collect();
+    let keys: u64 = moves.iter().filter(|entry| entry.is_joining).map(|entry| entry.keys.0).sum();
     if keys > 0 {
-        line.push_str(&format!(", {keys} keys of these copied"));
+        line.push_str(&format!(", {keys} keys copied"));
     }
-    let mut waits: Vec<u32> = moves.iter().filter_map(|one| one.waits_for).collect();
+    let mut waits: Vec<u32> = moves.iter().filter_map(|entry| entry.waits_for).collect();
     waits.sort_unstable();
     waits.dedup();
     if !waits.is_empty() {
         let names: Vec<String> = waits.iter().map(|node| NodeId(*node).to_string()).collect();
         line.push_str(&format!(", waiting for {}", names.join(", ")));
     }
-    if let Some(why) = frozen(reports) {
-        line.push_str(&format!(" (frozen: {why})"));
+    if let Some(reason) = frozen(reports) {
+        line.push_str(&format!(" (frozen: {reason})"));
     }
     line
 }
 
-/// A line that is drawn over itself on a terminal, and repeated now and then elsewhere.
-pub struct Line {
-    is_drawn: bool,
-    said: Option<Instant>,
+/// A progress line that is redrawn on a terminal and printed periodically otherwise.
+pub struct ProgressLine {
+    is_terminal: bool,
+    printed_at: Option<Instant>,
 }
 
-impl Default for Line {
-    fn default() -> Line {
-        Line::new()
+impl Default for ProgressLine {
+    fn default() -> ProgressLine {
+        ProgressLine::new()
     }
 }
 
-impl Line {
-    /// Nothing was said yet.
-    pub fn new() -> Line {
-        Line { is_drawn: std::io::stderr().is_terminal(), said: None }
+impl ProgressLine {
+    /// Creates a progress line without printing anything.
+    pub fn new() -> ProgressLine {
+        ProgressLine { is_terminal: std::io::stderr().is_terminal(), printed_at: None }
     }
 
-    /// Says how it is now.
-    pub fn say(&mut self, text: &str) {
+    /// Shows the current progress.
+    pub fn update(&mut self, text: &str) {
         let now = Instant::now();
-        if self.is_drawn {
+        if self.is_terminal {
             eprint!("\r\x1b[2K{text} ");
-            let _ = std::io::stderr().flush(); // nobody is hurt if it is not seen
-        } else if self.said.is_none_or(|before| now >= before + SAY_EVERY) {
+            let _ = std::io::stderr().flush(); // best effort
+        } else if self.printed_at.is_none_or(|before| now >= before + PRINT_INTERVAL) {
             eprintln!("{text}");
         } else {
             return;
         }
-        self.said = Some(now);
+        self.printed_at = Some(now);
     }
 
-    /// Makes room for what comes after it.
-    pub fn end(&self) {
-        if self.is_drawn && self.said.is_some() {
+    /// Erases the line from the terminal.
+    pub fn clear(&self) {
+        if self.is_terminal && self.printed_at.is_some() {
             eprint!("\r\x1b[2K");
         }
     }

@@ -1,7 +1,9 @@
-//! `atoll cluster credentials`: what the nodes of a backup need in writing on other machines.
+//! `atoll cluster credentials`: writes the node directories for restoring a backup at new
+//! addresses.
 //!
-//! Certificates name nodes and no addresses; settings and views do name them, and every node must have the same. So all of it
-//! is written once more, in one place, and copied.
+//! Certificates contain no addresses, but configuration files and views do, and they must match on
+//! all nodes. The command therefore writes all of them in one place, from which they are copied to
+//! the hosts.
 
 use std::{
     collections::BTreeMap,
@@ -11,110 +13,120 @@ use std::{
 
 use atoll_client::NodeId;
 use atoll_node::backup::{restore_access, set::BackupSet};
-use atoll_pki::{Cluster, Valid};
+use atoll_pki::{ClusterDir, ValidityDays};
 use clap::{Args, ValueHint};
 
 use super::removals;
 use crate::{
-    exit::{Failed, Result},
-    output::{self, Format, cells, object},
+    exit::{CliError, CliResult},
+    output::{self, OutputFormat, cells, object},
 };
 
-/// For whom, and where they are now.
+/// The arguments of `atoll cluster credentials`.
 #[derive(Args)]
 #[command(after_help = "\
 Example:
   atoll cluster credentials prod --backup /backups/monday --out prod-new \\
       --node n1=10.1.0.1:7400 --node n2=10.1.0.2:7400 --node n3=10.1.0.3:7400
-  scp -pr prod-new/n1 /backups/monday 10.1.0.1:        then there:
+  scp -pr prod-new/n1 /backups/monday 10.1.0.1:        then, on that host:
   atoll cluster restore monday --config n1/node.toml --whole-cluster
 
-It works where the authority's key is. Whoever is not named keeps its address. The new folder takes the place of the
-old one: keep it. Users keep their certificates, and need the new addresses: prod-new/users/client/profile.toml")]
+Run this command on the host with the CA key. Nodes that are not listed keep their addresses. Keep
+the new directory, which replaces the old one. Existing user certificates remain valid, but profiles
+need the new addresses (see prod-new/users/client/profile.toml).")]
 pub struct CredentialsArgs {
-    /// The folder of the cluster, with the authority's key
+    /// Cluster directory that contains the CA key
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
-    folder: PathBuf,
+    dir: PathBuf,
 
-    /// The backup, which knows the members
+    /// Backup directory, from which the members are read
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     backup: PathBuf,
 
-    /// Where a node will be, as the others reach it; repeat it for each
-    #[arg(long = "node", value_name = "NODE=IP:PORT", value_parser = moved, required = true)]
+    /// New address of a node; repeat for each node
+    #[arg(long = "node", value_name = "NODE=IP:PORT", value_parser = parse_node_address, required = true)]
     nodes: Vec<(NodeId, SocketAddr)>,
 
-    /// The folder to make; it must be empty or not there
+    /// Cluster directory to create; must be empty or not exist
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     out: PathBuf,
 
-    /// How many days the new certificates are good
+    /// Validity of the new certificates in days
     #[arg(long, value_name = "DAYS", default_value_t = 365)]
     days: u32,
 }
 
 /// Runs the command.
-pub fn run(args: CredentialsArgs, format: Format) -> Result<()> {
-    let refused = |what: String| Failed::refused(format!("{what}\n  nothing was written"));
-    let valid = Valid::days(args.days)?;
-    let cluster = Cluster::open(&args.folder)?;
+pub fn run(args: CredentialsArgs, format: OutputFormat) -> CliResult<()> {
+    let refused = |message: String| CliError::refused(format!("{message}\n  nothing was written"));
+    let valid = ValidityDays::days(args.days)?;
+    let cluster = ClusterDir::open(&args.dir)?;
     let set = BackupSet::open(&args.backup)?;
     let (backup, own) = (set.manifest().cluster, cluster.view().cluster());
     if backup != own {
-        let what =
-            format!("the backup is of cluster {backup}, and {} of {own}", args.folder.display());
-        return Err(refused(what).hint("the folder of the cluster that was backed up"));
+        let message = format!(
+            "the backup belongs to cluster {backup}, but {} belongs to cluster {own}",
+            args.dir.display()
+        );
+        return Err(
+            refused(message).hint("specify the directory of the cluster that was backed up")
+        );
     }
     let view = set.view();
-    let moved: BTreeMap<NodeId, SocketAddr> = args.nodes.into_iter().collect();
-    if let Some(stranger) = moved.keys().find(|node| view.member(**node).is_none()) {
+    let addresses: BTreeMap<NodeId, SocketAddr> = args.nodes.into_iter().collect();
+    if let Some(unknown) = addresses.keys().find(|node| view.member(**node).is_none()) {
         let members: Vec<_> = view.members().iter().map(|member| member.id.to_string()).collect();
-        let what = format!("the backup has no {stranger}: its members are {}", members.join(", "));
-        return Err(refused(what));
+        let message =
+            format!("{unknown} is not in the backup; its members are {}", members.join(", "));
+        return Err(refused(message));
     }
-    let view = view.at(|node| moved.get(&node).copied());
+    let view = view.with_addresses(|node| addresses.get(&node).copied());
     // The new certificates must list all revocations, and the new hosts must apply them.
     let mut removed = removals::load_near(&cluster.authority_key(), own);
     removed.join(&restore_access::in_backup(&set));
-    removals::save_in(&args.folder, own, &removed);
-    let cluster = cluster.once_more(&args.out, view, valid)?;
-    let nodes = cluster.view().members().iter().map(|member| cluster.node_folder(member.id));
-    for folder in nodes.chain([args.out.clone()]) {
-        removals::save_in(&folder, own, &removed);
+    removals::save_in(&args.dir, own, &removed);
+    let cluster = cluster.copy_with_view(&args.out, view, valid)?;
+    let nodes = cluster.view().members().iter().map(|member| cluster.node_dir(member.id));
+    for dir in nodes.chain([args.out.clone()]) {
+        removals::save_in(&dir, own, &removed);
     }
-    say(&args.out, &cluster, format);
+    print_result(&args.out, &cluster, format);
     Ok(())
 }
 
-fn say(folder: &Path, cluster: &Cluster, format: Format) {
+fn print_result(dir: &Path, cluster: &ClusterDir, format: OutputFormat) {
     let members = cluster.view().members();
     let nodes = members.iter().map(|member| {
         object! {
             node: member.id.to_string(),
             address: member.address.to_string(),
-            directory: cluster.node_folder(member.id),
+            directory: cluster.node_dir(member.id),
         }
     });
     let document = object! {
         schema: "atoll.cluster-credentials/v1",
         cluster: cluster.view().cluster().to_string(),
-        directory: folder,
+        directory: dir,
         nodes: nodes.collect::<Vec<_>>(),
     };
     let rows = members
         .iter()
-        .map(|member| cells![member.id, member.address, cluster.node_folder(member.id).display()]);
-    let headings = ["NODE", "ADDRESS", "COPY TO ITS HOST"];
-    let beneath =
-        "\nThen on each host: atoll cluster restore BACKUP --config node.toml --whole-cluster";
-    output::table(format, &document, &headings, rows, beneath);
+        .map(|member| cells![member.id, member.address, cluster.node_dir(member.id).display()]);
+    let headings = ["NODE", "ADDRESS", "DIRECTORY"];
+    let footer = "\nCopy each directory to its host and run: atoll cluster restore BACKUP --config \
+             node.toml --whole-cluster";
+    output::table(format, &document, &headings, rows, footer);
 }
 
-fn moved(text: &str) -> Result<(NodeId, SocketAddr), String> {
-    let (node, address) = text.split_once('=').ok_or("NODE=IP:PORT, such as n1=10.1.0.1:7400")?;
+fn parse_node_address(text: &str) -> CliResult<(NodeId, SocketAddr), String> {
+    let (node, address) =
+        text.split_once('=').ok_or("expected NODE=IP:PORT, e.g. n1=10.1.0.1:7400")?;
     let node = node.parse().map_err(|error: atoll_ring::IdError| error.to_string())?;
     let address = address.parse().map_err(|_| {
-        format!("{address:?} is not IP:PORT, such as 10.1.0.1:7400; names are not looked up")
+        format!(
+            "invalid address {address:?}: expected IP:PORT, e.g. 10.1.0.1:7400; host names \
+                 are not resolved"
+        )
     })?;
     Ok((node, address))
 }

@@ -1,8 +1,9 @@
-//! `atoll cluster join`: a new host becomes a node, with the file that `atoll cluster token` wrote.
+//! `atoll cluster join`: adds a node, using the join file that `atoll cluster invite` wrote.
 //!
-//! Three steps: the host registers, as the node that it shall become; the node is started by whoever starts programs there;
-//! and when the others hear it, the plan of what moves to it is committed. A partition never waits for a node that has not
-//! been started. The last step can come later, from anywhere: `atoll cluster join n4`.
+//! The command registers the node, waits until the operator has started it and the other nodes can
+//! reach it, and then commits the plan that moves partitions to it. A move therefore never waits
+//! for a node that has not been started. The last step can also be run later from any host with
+//! `atoll cluster join n4`.
 
 use std::{
     io::IsTerminal as _,
@@ -12,58 +13,59 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_client::{Client, ConnectError, NodeId, Obstacle, ProposeError, View};
+use atoll_client::{Client, ConnectCause, ConnectError, NodeId, ProposeError, View};
 use atoll_pki::{JoinFile, JoinFileError};
-use atoll_ring::{Command, MemberState, Rejected, Wish};
+use atoll_ring::{MemberState, MembershipCommand, Rejected, TopologyChange};
 use clap::{Args, ValueHint};
 use tokio::time::{Instant, sleep};
 
 use super::absolute;
 use crate::{
     change::{
-        self, ANSWER_LIMIT,
+        self, NODE_TIMEOUT,
         change_request::{ChangeOptions, zone},
-        not_proposed, rejected, statuses, view_of,
-        watch::Line,
+        proposal_error, rejected, statuses, wait_for_view,
+        watch::ProgressLine,
     },
-    exit::{Exit, Failed, Result},
-    output::{self, Format, object},
-    request::{ELSEWHERE, also_at, cannot_connect},
+    exit::{CliError, CliResult, Exit},
+    output::{self, OutputFormat, object},
+    request::{SEEDS_HINT, cannot_connect, with_env_seeds},
 };
 
-/// Who joins, and how.
+/// The arguments of `atoll cluster join`.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   atoll cluster join n4.join --listen 10.0.0.4:7400 --zone b --dir /etc/atoll/n4
   atoll cluster join n4.join --listen 10.0.0.4:7400 --dir /etc/atoll/n4 --later
-  atoll cluster join n4              the last step alone, from where the operator's profile is
+  atoll cluster join n4              add an already registered node (requires an operator profile)
 
-It registers the node, writes what the node needs into DIR and says how to start it. When the others hear the node,
-the plan is shown and, after a yes, committed. With --later it stops before that. Nothing moves to a node before it
-runs.")]
+The command registers the node, writes its configuration and credentials to DIR, and prints the
+command that starts it. Once the node is reachable, the plan is shown and committed after
+confirmation. With --later, the command stops after the registration. No data moves to a node
+before it is running.")]
 pub struct JoinArgs {
-    /// The file from `atoll cluster token`, or a node that has registered, such as n4
+    /// Join file from `atoll cluster invite`, or a registered node, e.g. n4
     #[arg(value_name = "FILE|NODE", value_hint = ValueHint::FilePath)]
-    what: String,
+    target: String,
 
-    /// With a file: where the node will listen, as the others reach it
+    /// Address at which the other nodes reach the new node (join file only)
     #[arg(long, value_name = "IP:PORT", conflicts_with = "dry_run")]
     listen: Option<SocketAddr>,
 
-    /// With a file: what fails together with the node [default: z1]
+    /// Failure domain of the node (join file only) [default: z1]
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
 
-    /// With a file: its share of the data relative to the others [default: 1]
+    /// Share of the data relative to the other nodes (join file only) [default: 1]
     #[arg(long, value_name = "WEIGHT")]
     weight: Option<u32>,
 
-    /// With a file: the folder to make for the node; it must be empty or not there
+    /// Node directory to create; must be empty or not exist (join file only)
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     dir: Option<PathBuf>,
 
-    /// With a file: only register, and write what the node needs
+    /// Only register the node and write its directory (join file only)
     #[arg(long)]
     later: bool,
 
@@ -71,36 +73,38 @@ pub struct JoinArgs {
     options: ChangeOptions,
 }
 
-/// How long the node may take to be started and heard.
-const START_LIMIT: Duration = Duration::from_secs(600);
+/// The timeout for the node to be started and become reachable.
+const START_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long a registration of which nobody knows whether it was heard may take to show.
-const UNKNOWN_LIMIT: Duration = Duration::from_secs(10);
+/// The time to wait for a registration with an unknown outcome to appear in the view.
+const UNKNOWN_OUTCOME_TIMEOUT: Duration = Duration::from_secs(10);
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-const PROPOSE_LIMIT: Duration = Duration::from_secs(12);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Runs the command.
-pub async fn run(args: JoinArgs, cluster: Option<&str>, format: Format) -> Result<()> {
-    let path = Path::new(&args.what);
-    let node = args.what.parse::<NodeId>().ok().filter(|_| !path.exists());
+pub async fn run(args: JoinArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let path = Path::new(&args.target);
+    let node = args.target.parse::<NodeId>().ok().filter(|_| !path.exists());
     match (node, args.listen, &args.dir) {
         (Some(_), Some(_), _) | (Some(_), _, Some(_)) => {
-            let what = format!("there is no file {}", args.what);
-            Err(Failed::refused(what)
-                .hint("a node that has registered joins without --listen and --dir"))
+            let message = format!("join file {} does not exist", args.target);
+            Err(CliError::refused(message)
+                .hint("to add an already registered node, omit --listen and --dir"))
         }
-        (Some(node), None, None) => args.options.apply(Wish::Join { node }, cluster, format).await,
+        (Some(node), None, None) => {
+            args.options.apply(TopologyChange::Join { node }, cluster, format).await
+        }
         (None, Some(listen), Some(dir)) => {
             let file = JoinFile::load(path).map_err(|error| bad_file(&error))?;
-            file.check_time(SystemTime::now()).map_err(|error| bad_file(&error))?;
+            file.check_expiry(SystemTime::now()).map_err(|error| bad_file(&error))?;
             from_file(&file, listen, dir, &args, format).await
         }
-        (None, _, _) => Err(Failed::refused(
-            "where will the node listen, and where do its credentials go? Nothing was changed",
+        (None, _, _) => Err(CliError::refused(
+            "--listen and --dir are required with a join file; nothing was changed",
         )
-        .hint(format!("atoll cluster join {} --listen IP:PORT --dir DIR", args.what))),
+        .hint(format!("atoll cluster join {} --listen IP:PORT --dir DIR", args.target))),
     }
 }
 
@@ -109,35 +113,36 @@ async fn from_file(
     listen: SocketAddr,
     dir: &Path,
     args: &JoinArgs,
-    format: Format,
-) -> Result<()> {
+    format: OutputFormat,
+) -> CliResult<()> {
     let (node, weight) = (file.node, args.weight.unwrap_or(1));
     check(node, listen, weight)?;
     let zone = zone(args.zone.as_deref().unwrap_or("z1"))?;
     let invitation = file.invitation;
-    let register = Command::Register { invitation, node, address: listen, zone, weight };
+    let register = MembershipCommand::Register { invitation, node, address: listen, zone, weight };
     let new = file.unpack(dir)?;
-    let registered = async {
-        let profile = also_at(file.profile(dir))?;
+    let registration = async {
+        let profile = with_env_seeds(file.profile(dir))?;
         let client = Client::connect_for_node(&profile, node).await;
         let client = Arc::new(client.map_err(|error| cannot_join(&error))?);
-        let view = registered(&client, &register, node, listen).await?;
+        let view = register_node(&client, &register, node, listen).await?;
         Ok((client, view))
     };
-    let (client, view) = match registered.await {
+    let (client, view) = match registration.await {
         Ok(both) => both,
         Err(error) => {
-            new.remove(); // nobody is waiting for this node
+            new.remove(); // the registration failed, so the directory is useless
             return Err(error);
         }
     };
     let config = new.finish(&view, listen).map_err(|error| {
-        let what = format!("{node} is registered, but {error}");
-        Failed::new(Exit::Other, what).hint(format!("atoll cluster leave {node}, and begin anew"))
+        let message = format!("{node} is registered, but {error}");
+        CliError::new(Exit::Other, message)
+            .hint(format!("run `atoll cluster leave {node}` and start over"))
     })?;
     let start = format!("atolld run --config {} --first-start", absolute(&config).display());
-    let asks_later = args.later || (!args.options.commit.yes && !std::io::stdin().is_terminal());
-    if asks_later && format != Format::Table {
+    let register_only = args.later || (!args.options.commit.yes && !std::io::stdin().is_terminal());
+    if register_only && format != OutputFormat::Table {
         let (epoch, config) = (view.epoch(), absolute(&config));
         let document = object! {
             schema: "atoll.cluster-join/v1",
@@ -146,126 +151,144 @@ async fn from_file(
             config: &config,
             start,
         };
-        output::answer(format, &document, format!("{node}\t{epoch}\t{}", config.display()), "");
+        output::print_result(
+            format,
+            &document,
+            format!("{node}\t{epoch}\t{}", config.display()),
+            "",
+        );
     } else {
-        // what is printed on stdout is the change itself
+        // stdout is reserved for the result of the change
         eprintln!(
-            "\x1b[1m{node} is registered\x1b[0m, epoch {}. It owns nothing yet. Start it, this \
-             once with --first-start:\n  {start}",
+            "\x1b[1m{node} is registered\x1b[0m at epoch {} and owns no partitions yet. \
+                 Start it (--first-start is needed only once):\n  {start}",
             view.epoch()
         );
-        if asks_later {
-            eprintln!("then, here or anywhere:\n  atoll cluster join {node}");
+        if register_only {
+            eprintln!("Then run, on any host:\n  atoll cluster join {node}");
         }
     }
-    if !asks_later {
-        until_heard(&client, node).await?;
-        change::make(&client, Wish::Join { node }, args.options.commit, format).await?;
+    if !register_only {
+        wait_until_reachable(&client, node).await?;
+        change::plan_and_commit(
+            &client,
+            TopologyChange::Join { node },
+            args.options.commit,
+            format,
+        )
+        .await?;
     }
     client.close().await;
     Ok(())
 }
 
-/// What the cluster would refuse, or could not know, said before anything is written.
-fn check(node: NodeId, address: SocketAddr, weight: u32) -> Result<()> {
+/// Validates the weight and address before anything is written.
+fn check(node: NodeId, address: SocketAddr, weight: u32) -> CliResult<()> {
     if weight == 0 {
-        let why = Rejected::WeightZero { node };
-        return Err(Failed { hint: Some("--weight 1".into()), ..rejected(&why) });
+        let reason = Rejected::WeightZero { node };
+        return Err(CliError {
+            hint: Some("use --weight 1 or higher".into()),
+            ..rejected(&reason)
+        });
     }
     if address.port() == 0 || address.ip().is_unspecified() || address.ip().is_multicast() {
-        let what = format!("{node} cannot be reached at {address}; nothing was changed");
-        return Err(
-            Failed::refused(what).hint("--listen with the address that the other hosts use")
-        );
+        let message = format!("{node} cannot be reached at {address}; nothing was changed");
+        return Err(CliError::refused(message)
+            .hint("set --listen to the address at which the other hosts reach this node"));
     }
     Ok(())
 }
 
-/// Registers, and gives a view that knows the node.
-async fn registered(
+/// Registers the node and returns a view that contains it.
+async fn register_node(
     client: &Arc<Client>,
-    register: &Command,
+    register: &MembershipCommand,
     node: NodeId,
     listen: SocketAddr,
-) -> Result<Arc<View>> {
-    match client.propose(register, PROPOSE_LIMIT).await {
-        Ok(epoch) => view_of(client, epoch).await,
+) -> CliResult<Arc<View>> {
+    match client.propose(register, PROPOSE_TIMEOUT).await {
+        Ok(epoch) => wait_for_view(client, epoch).await,
         Err(error @ ProposeError::Unknown(_)) => {
-            let deadline = Instant::now() + UNKNOWN_LIMIT;
+            let deadline = Instant::now() + UNKNOWN_OUTCOME_TIMEOUT;
             loop {
-                let view = client.refresh(ANSWER_LIMIT).await;
+                let view = client.refresh(NODE_TIMEOUT).await;
                 if view.member(node).is_some_and(|member| member.address == listen) {
                     return Ok(view);
                 }
                 if Instant::now() >= deadline {
-                    return Err(not_proposed(&error));
+                    return Err(proposal_error(&error));
                 }
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
-        Err(error) => Err(not_proposed(&error)),
+        Err(error) => Err(proposal_error(&error)),
     }
 }
 
-/// Waits until a member hears the node.
-async fn until_heard(client: &Arc<Client>, node: NodeId) -> Result<()> {
-    let deadline = Instant::now() + START_LIMIT;
-    let mut line = Line::new();
+/// Waits until a member can reach the node.
+async fn wait_until_reachable(client: &Arc<Client>, node: NodeId) -> CliResult<()> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    let mut line = ProgressLine::new();
     loop {
-        let view = client.refresh(ANSWER_LIMIT).await;
-        if change::is_heard(node, &statuses(client, &view).await) {
-            line.end();
+        let view = client.refresh(NODE_TIMEOUT).await;
+        if change::is_reachable(node, &statuses(client, &view).await) {
+            line.clear();
             return Ok(());
         }
         if view.member(node).is_none_or(|member| member.state != MemberState::Joining) {
-            line.end();
-            return Ok(()); // somebody else went on; the plan will say
+            line.clear();
+            return Ok(()); // another operator has changed the node's state; planning reports it
         }
         if Instant::now() >= deadline {
-            line.end();
-            let what = format!("{node} was not heard; it stays registered and owns nothing");
-            return Err(Failed::new(Exit::Timeout, what)
-                .hint(format!("start it, then: atoll cluster join {node}")));
+            line.clear();
+            let message = format!(
+                "timed out waiting for {node} to start; it remains registered and owns no \
+                     partitions"
+            );
+            return Err(CliError::new(Exit::Timeout, message)
+                .hint(format!("start it, then run: atoll cluster join {node}")));
         }
-        line.say(&format!(
-            "waiting until {node} is started (Ctrl-C: later, atoll cluster join {node})"
+        line.update(&format!(
+            "waiting for {node} to start (to resume after Ctrl-C: atoll cluster join {node})"
         ));
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn bad_file(error: &JoinFileError) -> Failed {
-    let failed = Failed::unchanged(error);
+fn bad_file(error: &JoinFileError) -> CliError {
+    let failed = CliError::unchanged(error);
     match error {
         JoinFileError::Expired { .. } | JoinFileError::Malformed { .. } => failed
-            .hint("another one, from where the authority's key is: atoll cluster token --out FILE"),
+            .hint("create a new one on the host with the CA key: atoll cluster invite --out FILE"),
         JoinFileError::Exposed(_) | JoinFileError::Read { .. } => failed,
     }
 }
 
-/// Nobody answered as he should. Who is of another cluster shows another certificate, or says so.
-fn cannot_join(error: &ConnectError) -> Failed {
+/// Converts a connection error. A node of another cluster presents a different certificate or
+/// reports the mismatch.
+fn cannot_join(error: &ConnectError) -> CliError {
     let is_foreign = match error {
-        ConnectError::Unreachable { obstacle: Obstacle::Clock, .. } => false,
-        ConnectError::Unreachable { tried, .. } => tried
-            .iter()
-            .any(|(_, why)| why.contains("certificate") || why.contains("is of cluster")),
+        ConnectError::Unreachable { cause: ConnectCause::Clock, .. } => false,
+        ConnectError::Unreachable { tried, .. } => tried.iter().any(|(_, reason)| {
+            reason.contains("certificate") || reason.contains("belongs to cluster")
+        }),
         ConnectError::Profile(_)
         | ConnectError::Identity(_)
         | ConnectError::Socket(_)
         | ConnectError::NoSeeds => false,
     };
     if is_foreign {
-        let what = format!("this join file is of another cluster: {error}");
-        return Failed::unchanged(what).hint("one of this cluster: atoll cluster token --out FILE");
+        let message = format!("this join file belongs to another cluster: {error}");
+        return CliError::unchanged(message)
+            .hint("create one for this cluster: atoll cluster invite --out FILE");
     }
     let failed = cannot_connect(error, None);
     let hint = match error {
         ConnectError::Unreachable {
-            obstacle: Obstacle::Clock | Obstacle::Crowd | Obstacle::Version,
+            cause: ConnectCause::Clock | ConnectCause::Busy | ConnectCause::Version,
             ..
         } => failed.hint,
-        _ => Some(ELSEWHERE.to_owned()), // it is no testnet
+        _ => Some(SEEDS_HINT.to_owned()), // the testnet hints do not apply
     };
-    Failed { what: format!("{}\n  nothing was changed", failed.what), hint, ..failed }
+    CliError { message: format!("{}\n  nothing was changed", failed.message), hint, ..failed }
 }

@@ -1,17 +1,18 @@
-//! `atoll cluster alter --address`: a machine comes back elsewhere, and the others must look for its node there.
+//! `atoll cluster alter --address`: changes the address of a node.
 //!
-//! In this order: the node is stopped, the ring learns the new address, the node is started with it. So no node is ever looked
-//! for where another process could answer for it, and a copy of a directory cannot take the place of the original.
+//! The node is stopped first, then the new address is committed, and then the node is started with
+//! it. This order ensures that no other process can answer for the node, and that a copy of its
+//! directory cannot replace the running original.
 
 use std::net::SocketAddr;
 
 use atoll_client::NodeId;
-use atoll_ring::Command;
+use atoll_ring::MembershipCommand;
 
 use crate::{
-    change::{self, confirm, is_heard, propose, statuses, view_of},
-    exit::{Failed, Result},
-    output::{self, Format, object},
+    change::{self, confirm, is_reachable, propose, statuses, wait_for_view},
+    exit::{CliError, CliResult},
+    output::{self, OutputFormat, object},
 };
 
 /// Records the new address of a stopped node. `yes` skips the confirmation.
@@ -20,30 +21,31 @@ pub async fn run(
     address: SocketAddr,
     yes: bool,
     cluster: Option<&str>,
-    format: Format,
-) -> Result<()> {
+    format: OutputFormat,
+) -> CliResult<()> {
     if address.port() == 0 || address.ip().is_unspecified() || address.ip().is_multicast() {
-        return Err(Failed::unchanged(format!("{node} cannot be reached at {address}"))
-            .hint("the address that the other hosts use"));
+        return Err(CliError::unchanged(format!("{node} cannot be reached at {address}"))
+            .hint("use the address at which the other hosts reach this node"));
     }
     let client = change::connect(cluster).await?;
     let view = client.view();
     if view.members().len() == 1 {
-        return Err(Failed::unchanged(format!(
-            "{node} is the only node: there are no others to be told"
+        return Err(CliError::unchanged(format!(
+            "{node} is the only node, so its address is changed in its configuration"
         ))
-        .hint(format!("stop it, write listen = \"{address}\" into its node.toml, and start it")));
+        .hint(format!("stop it, set listen = \"{address}\" in its node.toml, and start it")));
     }
-    if is_heard(node, &statuses(&client, &view).await) {
-        return Err(Failed::unchanged(format!("{node} runs where it is"))
-            .hint(format!("stop {node}, then the same again in some seconds")));
+    if is_reachable(node, &statuses(&client, &view).await) {
+        return Err(CliError::unchanged(format!("{node} is still running at its current address"))
+            .hint(format!("stop {node}, wait a few seconds and retry")));
     }
     if !yes {
-        let now = view.member(node).map_or("nowhere".into(), |member| member.address.to_string());
-        confirm(&format!("{node} is at {now}. Look for it at {address} from now on?"))?;
+        let current =
+            view.member(node).map_or("unknown".into(), |member| member.address.to_string());
+        confirm(&format!("Change the address of {node} from {current} to {address}?"))?;
     }
-    let epoch = propose(&client, &Command::Readdress { node, address }).await?;
-    view_of(&client, epoch).await?;
+    let epoch = propose(&client, &MembershipCommand::Readdress { node, address }).await?;
+    wait_for_view(&client, epoch).await?;
     client.close().await;
     let document = object! {
         schema: "atoll.cluster-readdress/v1",
@@ -51,10 +53,10 @@ pub async fn run(
         address: address.to_string(),
         epoch: epoch.0,
     };
-    let said = format!(
-        "\x1b[1m{node} is looked for at {address}\x1b[0m, epoch {epoch}. Write this into its node.toml, then start \
-         it:\n  listen = \"{address}\""
+    let summary = format!(
+        "\x1b[1mchanged the address of {node} to {address}\x1b[0m at epoch {epoch}. Set it \
+             in its node.toml, then start the node:\n  listen = \"{address}\""
     );
-    output::answer(format, &document, epoch, said);
+    output::print_result(format, &document, epoch, summary);
     Ok(())
 }

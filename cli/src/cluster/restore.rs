@@ -1,10 +1,12 @@
-//! `atoll cluster restore`: nodes from a backup.
+//! `atoll cluster restore`: restores nodes from a backup.
 //!
-//! Three cases, and a person says which. Without `--config` it is a testnet, all of it. With the settings of a node it is that
-//! node, on its host: among others that live, or, with `--whole-cluster`, as one of a cluster that has lost every node.
+//! Without `--config`, the command restores an entire testnet. With `--config`, it restores that
+//! node on its host, either into a running cluster or, with `--whole-cluster`, as part of a cluster
+//! that has lost every node.
 //!
-//! The two differ in who knows the ring afterwards, and the wrong one would freeze it or make two of it. So the others are asked:
-//! a node comes back alone only if somebody answers, and a whole cluster only if nobody does.
+//! These two modes differ in which copy of the ring is authoritative, and the wrong one would
+//! freeze or split the ring. The command therefore contacts the other nodes: a single-node restore
+//! requires that one responds, and a whole-cluster restore that none does.
 
 use std::{
     fs,
@@ -13,72 +15,75 @@ use std::{
     sync::Arc,
 };
 
-use atoll_client::{Client, LockNumber, NodeId, Profile, bucket::RevisionFloor};
+use atoll_client::{Client, LockNumber, NodeId, Profile, bucket::MinRevision};
 use atoll_node::{
     NodeConfig,
     backup::{
-        restore::{Extent, Restore, RestoreError, Restored, holds_data, set_aside},
+        restore::{
+            RestoreError, RestorePlan, RestoreResult, RestoreScope, contains_data, set_aside,
+        },
         set::BackupSet,
-        verify::Files,
+        verify::FileSelection,
     },
-    storage::directory::{Directory, DirectoryError},
+    storage::directory::{DataDirectory, DirectoryError},
 };
-use atoll_wire::Access;
+use atoll_wire::AccessControl;
 use clap::{Args, ValueHint};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::{
-    access::known_to_nodes,
-    restore_access::{AccessArgs, Later, Report},
+    access::merged_access,
+    restore_access::{AccessArgs, AccessReport, AccessSinceBackup},
 };
 use crate::{
-    change::{ANSWER_LIMIT, is_heard, statuses},
-    exit::{Failed, Result},
-    output::{self, Format, object},
+    change::{NODE_TIMEOUT, is_reachable, statuses},
+    exit::{CliError, CliResult},
+    output::{self, OutputFormat, object},
     program,
 };
 
-/// From which backup, and who.
+/// The arguments of `atoll cluster restore`.
 #[derive(Args)]
 #[command(after_help = "\
-One node has lost its disk, the others serve. On its host, while it is stopped:
+Restore one node of a running cluster (on its host, while it is stopped):
   atoll cluster restore /backups/monday --config /etc/atoll/n2/node.toml
   atolld run --config /etc/atoll/n2/node.toml
 
-Every node is lost. On each host the same, and only then start them:
+Restore a cluster that has lost every node (on each host, before starting any node):
   atoll cluster restore /backups/monday --config /etc/atoll/n1/node.toml --whole-cluster
 
-The same on other machines: first write credentials with the new addresses, where the folder of the cluster is, and copy
-to each host its folder of them:
+To restore a cluster at new addresses, first reissue its credentials and copy each node directory
+to its host:
   atoll cluster credentials prod --backup /backups/monday --node n1=10.1.0.1:7400 --out prod-new
 
-A testnet, all its nodes; if it is not there any more, it is made anew at free ports:
+Restore a testnet (if it no longer exists, it is recreated on free ports):
   atoll cluster restore atoll-2026-12-20-100509 && atoll testnet up
 
-Revocations and ungrants made since the backup are kept if the old data or a removed-access-* file has them. If a whole
-cluster is restored without its old data, only operators are served until `atoll cluster grants --confirm`.
+Revocations and ungrants made since the backup are kept if the old data or a removed-access-* file
+has them. If a whole cluster is restored without its old data, only operators are served until
+`atoll cluster grants --confirm`.
 
-The backup is verified first. Nothing is overwritten: data that is there is a reason to refuse, and with
---set-aside it is moved away, not removed.
-A host needs of the backup the file of its node, backup.toml and view.json. More: docs/backup.md")]
+The backup is verified first. Existing data is never overwritten: the command fails unless
+--set-aside is given, which moves it to another directory. Each host needs only its node's backup
+file, backup.toml and view.json. See docs/backup.md.")]
 pub struct RestoreArgs {
-    /// The folder of the backup
+    /// Backup directory
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub backup: PathBuf,
 
-    /// The settings of the node on this host; without them a testnet is restored
+    /// Configuration file of the node on this host; if omitted, a testnet is restored
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     config: Option<PathBuf>,
 
-    /// Every node of the cluster is lost, and all are restored from this backup
-    #[arg(long, requires = "config")]
-    whole_cluster: bool,
+    /// Restore this node as part of a cluster that has lost every node
+    #[arg(long = "whole-cluster", requires = "config")]
+    entire_cluster: bool,
 
-    /// The name of the testnet [default: the one it had]
+    /// Name of the testnet [default: its name in the backup]
     #[arg(long, value_name = "NAME", conflicts_with = "config")]
     pub testnet: Option<String>,
 
-    /// Move data that is there out of the way, beside the data directory
+    /// Move existing data to a directory next to the data directory
     #[arg(long)]
     pub set_aside: bool,
 
@@ -94,10 +99,10 @@ pub struct RestoreArgs {
 }
 
 /// Parses a revision, a log offset or a fencing token, and returns the revision.
-fn parse_revision(text: &str) -> Result<u64, String> {
+fn parse_revision(text: &str) -> CliResult<u64, String> {
     let number: u64 = text.parse().map_err(|_| "expected a non-negative integer".to_owned())?;
     let revision = LockNumber::revision_of(number).unwrap_or(number);
-    let max = RevisionFloor::REVISION_MAX - RevisionFloor::RESTORE_GAP;
+    let max = MinRevision::REVISION_MAX - MinRevision::RESTORE_GAP;
     if revision > max {
         return Err(format!("expected a revision of at most {max}, or a fencing token of one"));
     }
@@ -105,45 +110,51 @@ fn parse_revision(text: &str) -> Result<u64, String> {
 }
 
 /// Runs the command.
-pub async fn run(args: RestoreArgs, format: Format) -> Result<()> {
+pub async fn run(args: RestoreArgs, format: OutputFormat) -> CliResult<()> {
     let set = BackupSet::open(&args.backup)?;
     match &args.config {
-        Some(config) => one_node(&args, &set, config, format).await,
+        Some(config) => restore_one_node(&args, &set, config, format).await,
         None => Err(program::exec_tools()),
     }
 }
 
 /// The node on this host.
-async fn one_node(args: &RestoreArgs, set: &BackupSet, path: &Path, format: Format) -> Result<()> {
-    let config = NodeConfig::load(path)
-        .map_err(|error| refused(error.to_string()).hint("--config with the node's settings"))?;
-    let extent = if args.whole_cluster { Extent::WholeCluster } else { Extent::OneNode };
-    if args.highest_revision.is_some() && !args.whole_cluster {
+async fn restore_one_node(
+    args: &RestoreArgs,
+    set: &BackupSet,
+    path: &Path,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let config = NodeConfig::load(path).map_err(|error| {
+        refused(error.to_string()).hint("pass the node's configuration file with --config")
+    })?;
+    let extent = if args.entire_cluster { RestoreScope::Cluster } else { RestoreScope::OneNode };
+    if args.highest_revision.is_some() && !args.entire_cluster {
         return Err(refused("--highest-revision applies only to a whole-cluster restore".into())
-            .hint("leave it out: a single node gets the revision floor from the others"));
+            .hint("omit it: a single node receives the minimum revision from the other nodes"));
     }
     check(set, &config, extent, args.set_aside)?;
-    let files = if args.whole_cluster { Files::Present } else { Files::Only };
+    let files = if args.entire_cluster { FileSelection::Present } else { FileSelection::Only };
     verify(set, files(config.node))?;
-    let of_others = ask_the_others(set, &config, extent).await?;
-    let later = Later::collect(set, std::slice::from_ref(&config), &args.access)?;
+    let peer_access = check_peers(set, &config, extent).await?;
+    let recent = AccessSinceBackup::collect(set, std::slice::from_ref(&config), &args.access)?;
     let mut access = match extent {
-        Extent::OneNode => later.access,
-        Extent::WholeCluster => later.for_whole_cluster(set, &args.access),
+        RestoreScope::OneNode => recent.access,
+        RestoreScope::Cluster => recent.for_entire_cluster(set, &args.access),
     };
-    access.join(&of_others);
-    make_room(&config, args.set_aside)?;
-    if args.whole_cluster {
+    access.join(&peer_access);
+    set_aside_existing_data(&config, args.set_aside)?;
+    if args.entire_cluster {
         expect_data(&config)?;
     }
     let restored = restore(set, &config, extent, args, &access).await?;
-    let done = vec![(config, restored)];
-    say(set, None, &done, format);
-    if format == Format::Table {
+    let results = vec![(config, restored)];
+    print_result(set, None, &results, format);
+    if format == OutputFormat::Table {
         let start = format!("atolld run --config {}", path.display());
         match extent {
-            Extent::OneNode => println!("Now start it, as ever: {start}"),
-            Extent::WholeCluster => {
+            RestoreScope::OneNode => println!("Start the node as usual: {start}"),
+            RestoreScope::Cluster => {
                 println!("Restore the other nodes the same way, then start all of them: {start}")
             }
         }
@@ -151,10 +162,16 @@ async fn one_node(args: &RestoreArgs, set: &BackupSet, path: &Path, format: Form
     Ok(())
 }
 
-/// Whether the others live, asked as the node that comes back. Returns their access state.
-async fn ask_the_others(set: &BackupSet, config: &NodeConfig, extent: Extent) -> Result<Access> {
+/// Checks the state of the other nodes, connecting as the restored node. Returns their access
+/// state.
+async fn check_peers(
+    set: &BackupSet,
+    config: &NodeConfig,
+    extent: RestoreScope,
+) -> CliResult<AccessControl> {
     let node = config.node;
-    let plan = Restore::plan(set, config, extent).map_err(|error| failed(node, &error))?;
+    let plan =
+        RestorePlan::plan(set, config, extent).map_err(|error| restore_error(node, &error))?;
     let profile = Profile {
         cluster: set.manifest().cluster,
         seeds: plan.view().members().iter().map(|member| member.address).collect(),
@@ -167,85 +184,92 @@ async fn ask_the_others(set: &BackupSet, config: &NodeConfig, extent: Extent) ->
         Ok(client) => Arc::new(client),
         Err(atoll_client::ConnectError::Unreachable { .. }) => {
             return match extent {
-                Extent::WholeCluster => Ok(Access::default()),
-                Extent::OneNode => Err(refused("no other node answers".into()).hint(
-                    "start the others first; if every node is lost, restore all of them: --whole-cluster",
+                RestoreScope::Cluster => Ok(AccessControl::default()),
+                RestoreScope::OneNode => Err(refused("no other node is reachable".into()).hint(
+                    "start the other nodes first; if every node is lost, restore each with \
+                         --whole-cluster",
                 )),
             };
         }
         Err(error) => return Err(refused(error.to_string())),
     };
-    let view = client.refresh(ANSWER_LIMIT).await;
-    let (statuses, access) = tokio::join!(statuses(&client, &view), known_to_nodes(&client));
+    let view = client.refresh(NODE_TIMEOUT).await;
+    let (statuses, access) = tokio::join!(statuses(&client, &view), merged_access(&client));
     client.close().await;
     if let Some(since) = view.removed_since(node) {
-        let what = format!("{node} was removed from the ring in epoch {since}, after the backup");
-        return Err(refused(what).hint(
-            "a new node in its place: atoll cluster token, then atoll cluster join on this host",
-        ));
+        let message =
+            format!("{node} was removed from the ring in epoch {since}, after the backup");
+        return Err(refused(message)
+            .hint("add this host as a new node: atoll cluster invite, then atoll cluster join"));
     }
-    if is_heard(node, &statuses) {
-        let what = format!("{node} runs, here or elsewhere; there may be only one of it");
-        return Err(refused(what).hint(format!("stop {node}, then the same again in some seconds")));
+    if is_reachable(node, &statuses) {
+        let message = format!("{node} is still running, on this host or another one");
+        return Err(refused(message).hint(format!("stop {node}, wait a few seconds and retry")));
     }
-    let living = statuses.iter().find(|(_, status)| status.is_some()).map(|(living, _)| living);
-    match (extent, living) {
-        (Extent::WholeCluster, Some(living)) => {
-            let what = format!("{living} runs: not every node is lost");
-            Err(refused(what).hint("the same without --whole-cluster: the others tell it the rest"))
+    let running = statuses.iter().find(|(_, status)| status.is_some()).map(|(running, _)| running);
+    match (extent, running) {
+        (RestoreScope::Cluster, Some(running)) => {
+            let message = format!("{running} is running, so the cluster has not lost every node");
+            Err(refused(message)
+                .hint("rerun without --whole-cluster; the node will catch up from the others"))
         }
-        (Extent::WholeCluster | Extent::OneNode, _) => Ok(access),
+        (RestoreScope::Cluster | RestoreScope::OneNode, _) => Ok(access),
     }
 }
 
-/// Refuses whatever can be seen to be wrong before anything is changed.
+/// Validates a restore before anything is changed.
 pub fn check(
     set: &BackupSet,
     config: &NodeConfig,
-    extent: Extent,
+    extent: RestoreScope,
     may_set_aside: bool,
-) -> Result<()> {
-    Restore::plan(set, config, extent).map_err(|error| failed(config.node, &error))?;
+) -> CliResult<()> {
+    RestorePlan::plan(set, config, extent).map_err(|error| restore_error(config.node, &error))?;
     check_data(config, may_set_aside)
 }
 
 /// Verifies files of the backup. Must be called before anything is changed.
-pub fn verify(set: &BackupSet, files: Files) -> Result<()> {
+pub fn verify(set: &BackupSet, files: FileSelection) -> CliResult<()> {
     let problems = super::backup::verify_with_progress(set, files).problems;
     if problems.is_empty() {
         return Ok(());
     }
     let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
     Err(refused(problems.join("\n  ")).hint(
-        "another copy of this backup, or an earlier one; docs/backup.md explains how to salvage it",
+        "use another copy of this backup or an earlier backup; docs/backup.md explains how \
+             to salvage it",
     ))
 }
 
-/// Refuses data that is there, unless it may be moved away.
-pub fn check_data(config: &NodeConfig, may_set_aside: bool) -> Result<()> {
-    if !holds_data(&config.data) {
+/// Fails if the data directory contains data that cannot be set aside.
+pub fn check_data(config: &NodeConfig, may_set_aside: bool) -> CliResult<()> {
+    if !contains_data(&config.data) {
         return Ok(());
     }
     if !may_set_aside {
-        return Err(failed(config.node, &RestoreError::HoldsData { data: config.data.clone() }));
+        return Err(restore_error(
+            config.node,
+            &RestoreError::DataExists { data: config.data.clone() },
+        ));
     }
     if is_mount_point(&config.data) {
-        let what = format!("{} is a mount point and cannot be moved", config.data.display());
-        return Err(refused(what).hint("move what is in it yourself, then the same again"));
+        let message = format!("{} is a mount point and cannot be moved", config.data.display());
+        return Err(refused(message).hint("move its contents manually and retry"));
     }
     Ok(())
 }
 
-fn is_mount_point(folder: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).map(|about| about.dev()).ok();
-    device(folder) != device(&folder.join(".."))
+fn is_mount_point(dir: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+    device(dir) != device(&dir.join(".."))
 }
 
-/// Moves data away that is there, if it may be moved. Looks again: somebody may have started the node meanwhile.
-pub fn make_room(config: &NodeConfig, may_set_aside: bool) -> Result<()> {
+/// Moves existing data aside, if permitted. Repeats the check, because the node may have been
+/// started in the meantime.
+pub fn set_aside_existing_data(config: &NodeConfig, may_set_aside: bool) -> CliResult<()> {
     check_data(config, may_set_aside)?;
-    if holds_data(&config.data) {
-        let aside = set_aside(&config.data).map_err(|error| failed(config.node, &error))?;
+    if contains_data(&config.data) {
+        let aside = set_aside(&config.data).map_err(|error| restore_error(config.node, &error))?;
         if let Some(aside) = aside {
             eprintln!("moved {} to {}", config.data.display(), aside.display());
         }
@@ -253,9 +277,10 @@ pub fn make_room(config: &NodeConfig, may_set_aside: bool) -> Result<()> {
     Ok(())
 }
 
-/// No node starts before its restore has ended: nobody else has what it would lack.
-pub fn expect_data(config: &NodeConfig) -> Result<()> {
-    Directory::expect_data(&config.data)
+/// Prevents the node from starting before its restore completes, since no other node could supply
+/// the missing data.
+pub fn expect_data(config: &NodeConfig) -> CliResult<()> {
+    DataDirectory::mark_restoring(&config.data)
         .map_err(|error| refused(format!("cannot write to {}: {error}", config.data.display())))
 }
 
@@ -263,35 +288,35 @@ pub fn expect_data(config: &NodeConfig) -> Result<()> {
 pub async fn restore(
     set: &BackupSet,
     config: &NodeConfig,
-    extent: Extent,
+    extent: RestoreScope,
     args: &RestoreArgs,
-    access: &Access,
-) -> Result<Restored> {
+    access: &AccessControl,
+) -> CliResult<RestoreResult> {
     let node = config.node;
     let style =
         ProgressStyle::with_template("{msg} {bar:30} {human_pos} of {human_len} rows  {eta}");
-    let rows = set.node(node).map_or(0, |said| said.rows);
-    let progress = ProgressBar::new(rows).with_style(style.expect("a good template"));
+    let rows = set.node(node).map_or(0, |entry| entry.rows);
+    let progress = ProgressBar::new(rows).with_style(style.expect("valid template"));
     progress.set_message(node.to_string());
     let restored = async {
-        let plan = Restore::plan(set, config, extent)?.with_access(access.clone());
+        let plan = RestorePlan::plan(set, config, extent)?.with_access(access.clone());
         let plan = plan.above_revision(args.highest_revision.unwrap_or(0));
         plan.run(|rows| progress.set_position(rows)).await
     };
     let restored = restored.await;
     progress.finish_and_clear();
-    restored.map_err(|error| failed(node, &error))
+    restored.map_err(|error| restore_error(node, &error))
 }
 
 /// Prints the result of a restore.
-pub fn say(
+pub fn print_result(
     set: &BackupSet,
     testnet: Option<&str>,
-    done: &[(NodeConfig, Restored)],
-    format: Format,
+    results: &[(NodeConfig, RestoreResult)],
+    format: OutputFormat,
 ) {
     let manifest = set.manifest();
-    let nodes = done.iter().map(|(config, restored)| {
+    let nodes = results.iter().map(|(config, restored)| {
         object! {
             node: config.node.to_string(),
             rows: restored.rows,
@@ -299,67 +324,71 @@ pub fn say(
             directory: &config.data,
         }
     });
-    let floors = || done.iter().filter_map(|(_, restored)| restored.revision_floor);
-    let revision_floor = floors().map(|raised| raised.floor).max();
-    if let Some(floor) = revision_floor
-        && floors().any(|raised| !raised.is_recorded_in_backup)
+    let min_revisions = || results.iter().filter_map(|(_, restored)| restored.min_revision);
+    let min_revision = min_revisions().map(|raised| raised.minimum).max();
+    if let Some(minimum) = min_revision
+        && min_revisions().any(|raised| !raised.is_recorded_in_backup)
     {
         output::warn(format_args!(
-            "cannot record the revision floor in the backup directory; if you restore this cluster \
-             again on other hosts, pass --highest-revision {floor}"
+            "cannot record the minimum revision in the backup directory; if you restore \
+                 this cluster again on other hosts, pass --highest-revision {minimum}"
         ));
     }
-    let access = done.first().map(|(config, restored)| Report::of(&restored.access, config));
+    let access =
+        results.first().map(|(config, restored)| AccessReport::new(&restored.access, config));
     let document = object! {
         schema: "atoll.cluster-restore/v1",
         cluster: manifest.cluster.to_string(),
         taken: &manifest.taken,
         ?testnet: testnet,
-        ?revision_floor: revision_floor,
+        ?min_revision: min_revision,
         nodes: nodes.collect::<Vec<_>>(),
         access: &access,
     };
-    let names: Vec<String> = done.iter().map(|(config, _)| config.node.to_string()).collect();
-    let rows: u64 = done.iter().map(|(_, restored)| restored.rows).sum();
+    let names: Vec<String> = results.iter().map(|(config, _)| config.node.to_string()).collect();
+    let rows: u64 = results.iter().map(|(_, restored)| restored.rows).sum();
     let (nodes, taken) = (names.join(", "), &manifest.taken);
-    let said = format!("\x1b[1mrestored\x1b[0m {nodes}, {rows} rows, as of {taken}");
-    let said = match revision_floor {
-        Some(floor) => format!("{said}; revisions and log offsets continue above {floor}"),
-        None => said,
+    let summary = format!("\x1b[1mrestored\x1b[0m {nodes}, {rows} rows, as of {taken}");
+    let summary = match min_revision {
+        Some(minimum) => format!("{summary}; revisions and log offsets continue above {minimum}"),
+        None => summary,
     };
-    let said = access.iter().fold(said, |said, access| format!("{said}\n{}", access.lines()));
-    output::answer(format, &document, names.join("\n"), said);
-    access.iter().for_each(Report::warn_if_suspended);
+    let summary =
+        access.iter().fold(summary, |summary, access| format!("{summary}\n{}", access.lines()));
+    output::print_result(format, &document, names.join("\n"), summary);
+    access.iter().for_each(AccessReport::warn_if_suspended);
 }
 
 /// Returns an error that states that nothing was restored.
-pub fn refused(what: String) -> Failed {
-    Failed::refused(format!("{what}\n  nothing was restored"))
+pub fn refused(message: String) -> CliError {
+    CliError::refused(format!("{message}\n  nothing was restored"))
 }
 
-fn failed(node: NodeId, error: &RestoreError) -> Failed {
+fn restore_error(node: NodeId, error: &RestoreError) -> CliError {
     let failed = refused(error.to_string());
     match error {
         RestoreError::OtherCluster { .. } => {
-            failed.hint("the backup of this cluster, or the settings of a node of the other one")
+            failed.hint("use a backup and a configuration file of the same cluster")
         }
         RestoreError::NotInBackup { .. } => failed.hint(format!(
-            "start {node} with an empty data directory: the others bring it what it owned"
+            "start {node} with an empty data directory; it will be repaired from the other nodes"
         )),
         RestoreError::Address { .. } => failed.hint(
-            "correct `listen`; if the cluster moves to other addresses: atoll cluster credentials --help",
+            "correct `listen`; to move the cluster to new addresses, see `atoll cluster \
+                 credentials --help`",
         ),
-        RestoreError::HoldsData { .. } => {
-            failed.hint("the same with --set-aside: it is moved away, and not removed")
+        RestoreError::DataExists { .. } => {
+            failed.hint("rerun with --set-aside to move the existing data to another directory")
         }
         RestoreError::File(_) => {
-            failed.hint("another copy of this backup, or an earlier one")
+            failed.hint("use another copy of this backup, or an earlier backup")
         }
-        RestoreError::FloorRecord { .. } => failed.hint(
-            "remove that file, and pass the highest revision or token issued with --highest-revision",
+        RestoreError::MinRevisionRecord { .. } => failed.hint(
+            "remove that file, and pass the highest revision or token issued with \
+                 --highest-revision",
         ),
         RestoreError::Directory(DirectoryError::Format { .. }) => failed,
-        RestoreError::Directory(_) => failed.hint(format!("stop {node}, then the same again")),
+        RestoreError::Directory(_) => failed.hint(format!("stop {node} and retry")),
         RestoreError::View { .. }
         | RestoreError::Ring(_)
         | RestoreError::Storage(_)

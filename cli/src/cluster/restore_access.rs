@@ -1,19 +1,19 @@
-//! Access after `atoll cluster restore`: what is known of the time since the backup, and the report
-//! of who has access afterwards. See [`atoll_node::backup::restore_access`].
+//! Access control after `atoll cluster restore`: collects the changes since the backup and reports
+//! the resulting access. See [`atoll_node::backup::restore_access`].
 
 use std::{collections::BTreeSet, path::PathBuf, time::SystemTime};
 
 use atoll_node::{
     NodeConfig,
-    backup::{restore_access::replaced, set::BackupSet},
+    backup::{restore_access::read_replaced, set::BackupSet},
 };
-use atoll_transport::{Issued, issued::REGISTER, removal_record};
-use atoll_wire::{Access, AccessChange, Role};
+use atoll_transport::{IssuedCertificate, issued::REGISTER, removal_record};
+use atoll_wire::{AccessChange, AccessControl, Role};
 use clap::{Args, ValueHint};
 use serde::Serialize;
 
 use super::{removals, restore::refused};
-use crate::{exit::Result, output, request::profile};
+use crate::{exit::CliResult, output, request::profile};
 
 /// The options of `cluster restore` that concern access.
 #[derive(Args)]
@@ -22,45 +22,49 @@ pub struct AccessArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     removed_access: Vec<PathBuf>,
 
-    /// Serve users at once, even if access that was removed since the backup may come back
+    /// Serve users immediately, even if access removed since the backup may be restored
     #[arg(long)]
     confirm_grants: bool,
 }
 
 /// The changes of access since a backup, as far as this host knows them.
-pub struct Later {
+pub struct AccessSinceBackup {
     /// The state to join into that of the backup.
-    pub access: Access,
+    pub access: AccessControl,
     /// True if every node that is restored still has the data that it last ran with.
     is_complete: bool,
 }
 
-impl Later {
+impl AccessSinceBackup {
     /// Collects the changes from the nodes' data directories and from removal records. Must be
     /// called before the directories are set aside.
-    pub fn collect(set: &BackupSet, configs: &[NodeConfig], args: &AccessArgs) -> Result<Later> {
+    pub fn collect(
+        set: &BackupSet,
+        configs: &[NodeConfig],
+        args: &AccessArgs,
+    ) -> CliResult<AccessSinceBackup> {
         let cluster = set.manifest().cluster;
-        let mut later = Later { access: Access::default(), is_complete: true };
+        let mut recent = AccessSinceBackup { access: AccessControl::default(), is_complete: true };
         for path in &args.removed_access {
             let recorded =
                 removal_record::load(path).map_err(|error| refused(error.to_string()))?;
             let missing = || refused(format!("{} does not exist", path.display()));
-            later.access.join(&recorded.ok_or_else(missing)?);
+            recent.access.join(&recorded.ok_or_else(missing)?);
         }
         if let Ok(profile) = profile(None) {
-            later.access.join(&removals::load_near(&profile.certificate, cluster));
+            recent.access.join(&removals::load_near(&profile.certificate, cluster));
         }
         for config in configs {
-            later.access.join(&removals::load_near(&config.key, cluster));
-            let replaced = replaced(set, config);
-            later.is_complete &= replaced.as_ref().is_some_and(|data| data.is_continuous);
-            replaced.iter().for_each(|data| later.access.join(&data.access));
+            recent.access.join(&removals::load_near(&config.key, cluster));
+            let replaced = read_replaced(set, config);
+            recent.is_complete &= replaced.as_ref().is_some_and(|data| data.is_continuous);
+            replaced.iter().for_each(|data| recent.access.join(&data.access));
         }
-        Ok(later)
+        Ok(recent)
     }
 
     /// Returns the state for a restore of all nodes, which is suspended if removals may be missing.
-    pub fn for_whole_cluster(mut self, set: &BackupSet, args: &AccessArgs) -> Access {
+    pub fn for_entire_cluster(mut self, set: &BackupSet, args: &AccessArgs) -> AccessControl {
         self.access.forget_confirmations();
         if !self.is_complete {
             let backup = u128::from_str_radix(&set.manifest().backup, 16).unwrap_or_default();
@@ -74,9 +78,9 @@ impl Later {
     }
 }
 
-/// Who has access to a restored or recovered cluster.
+/// A summary of the access to a restored or recovered cluster.
 #[derive(Serialize)]
-pub struct Report {
+pub struct AccessReport {
     /// True if only operators are served until the grants are confirmed.
     suspended: bool,
     grants: Vec<String>,
@@ -86,17 +90,17 @@ pub struct Report {
     users: Option<BTreeSet<String>>,
 }
 
-impl Report {
+impl AccessReport {
     /// Describes the access state of the node with these settings.
-    pub fn of(access: &Access, config: &NodeConfig) -> Report {
-        let register = removals::cluster_folder(&config.key).map(|folder| folder.join(REGISTER));
-        let is_valid = |issued: &Issued| {
+    pub fn new(access: &AccessControl, config: &NodeConfig) -> AccessReport {
+        let register = removals::cluster_dir(&config.key).map(|dir| dir.join(REGISTER));
+        let is_valid = |issued: &IssuedCertificate| {
             !issued.roles.contains(Role::Node)
                 && issued.until > SystemTime::now()
                 && !issued.is_revoked(access)
         };
-        let issued = register.and_then(|register| Issued::all(&register).ok());
-        Report {
+        let issued = register.and_then(|register| IssuedCertificate::all(&register).ok());
+        AccessReport {
             suspended: access.is_suspended(),
             grants: access.grants().map(ToString::to_string).collect(),
             revoked: access.revoked().map(|(certificates, _)| certificates.to_string()).collect(),
@@ -110,8 +114,7 @@ impl Report {
             true => "none".to_owned(),
             false => items.join(", "),
         };
-        let mut users =
-            "every certificate of the cluster's authority that is not revoked".to_owned();
+        let mut users = "all unrevoked certificates issued by the cluster's CA".to_owned();
         if let Some(known) = &self.users {
             users = format!("{users}; issued here: {}", list(known.iter().cloned().collect()));
         }
@@ -123,9 +126,10 @@ impl Report {
     pub fn warn_if_suspended(&self) {
         if self.suspended {
             output::warn(
-                "access that was removed after the backup may have come back, so only operators \
-                 are served. After the start, repeat any missing `revoke` and `ungrant`, those of \
-                 operators first, then run: atoll cluster grants --confirm",
+                "access removed after the backup may have been restored, so only operators \
+                     are served. After starting the cluster, repeat any missing `revoke` and \
+                     `ungrant` (those of operators first), then run: atoll cluster grants \
+                     --confirm",
             );
         }
     }

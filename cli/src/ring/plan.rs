@@ -6,22 +6,22 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use atoll_ring::{ClusterId, Plan, Rejected, Wish};
+use atoll_ring::{ClusterId, RebalancePlan, Rejected, TopologyChange};
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
 use clap::{Args, ValueHint};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     change::{
-        self, Commit, Stale, check_dead,
-        plan::{self as shown, Cost},
+        self, CommitOptions, StalePlanPolicy, check_dead,
+        plan::{self as plan_output, CostEstimate},
         rejected, statuses,
     },
-    exit::{Failed, Result},
-    output::{self, Format},
+    exit::{CliError, CliResult},
+    output::{self, OutputFormat},
 };
 
-/// Which plan.
+/// The arguments of `atoll ring commit`.
 #[derive(Args)]
 #[command(after_help = "\
 Example:
@@ -30,95 +30,120 @@ Example:
 
 A plan is valid for one epoch: any change that is committed in between invalidates it.")]
 pub struct CommitArgs {
-    /// The output of `atoll cluster ... --dry-run`
+    /// Plan file written by `atoll cluster ... --dry-run`
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     file: PathBuf,
 
     #[command(flatten)]
-    commit: Commit,
+    commit: CommitOptions,
 }
 
-/// A plan as it is written.
+/// The contents of a plan file.
 #[derive(Serialize, Deserialize)]
-struct Document<S> {
+struct PlanFile<S> {
     schema: String,
     cluster: ClusterId,
-    /// For people; what is committed is the plan.
-    means: S,
-    plan: Plan,
+    /// A summary for reviewers. Only `plan` is committed.
+    summary: S,
+    plan: RebalancePlan,
 }
 
 const SCHEMA: &str = "atoll.ring-plan/v1";
 
 /// Shows the plan for a change. Writes it as JSON if the standard output is not a terminal.
-pub async fn dry_run(wish: &Wish, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn dry_run(
+    topology_change: &TopologyChange,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     let client = change::connect(cluster).await?;
     let view = client.view();
-    let plan = Plan::of(&view, wish).map_err(|why| rejected(&why))?;
+    let plan = RebalancePlan::new(&view, topology_change).map_err(|reason| rejected(&reason))?;
     let statuses = statuses(&client, &view).await;
     client.close().await;
-    check_dead(wish, &statuses)?;
-    let cost = Cost::of(&view, &plan, &statuses);
-    if format == Format::Table && std::io::stdout().is_terminal() {
-        shown::print(&view, &plan, &cost, &statuses);
+    check_dead(topology_change, &statuses)?;
+    let cost = CostEstimate::for_plan(&view, &plan, &statuses);
+    if format == OutputFormat::Table && std::io::stdout().is_terminal() {
+        plan_output::print(&view, &plan, &cost, &statuses);
         return Ok(());
     }
-    if format != Format::Json {
-        shown::print_beside(&view, &plan, &cost, &statuses);
+    if format != OutputFormat::Json {
+        plan_output::print_to_stderr(&view, &plan, &cost, &statuses);
     }
-    output::json(&Document {
+    output::json(&PlanFile {
         schema: SCHEMA.into(),
         cluster: view.cluster(),
-        means: shown::in_numbers(&plan, &cost),
+        summary: plan_output::document(&plan, &cost),
         plan,
     });
     Ok(())
 }
 
-/// Commits a plan that was written before.
-pub async fn commit(args: CommitArgs, cluster: Option<&str>, format: Format) -> Result<()> {
+/// Commits a saved plan.
+pub async fn commit(
+    args: CommitArgs,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     let document = read(&args.file)?;
     let client = change::connect(cluster).await?;
     let view = client.view();
-    let done = match check(&document, view.cluster(), view.epoch()) {
+    let result = match check(&document, view.cluster(), view.epoch()) {
         Ok(()) => {
             let plan = &document.plan;
-            change::show_and_commit(&client, &view, plan, Stale::Refuse, args.commit, format).await
+            change::show_and_commit(
+                &client,
+                &view,
+                plan,
+                StalePlanPolicy::Fail,
+                args.commit,
+                format,
+            )
+            .await
         }
         Err(error) => Err(error),
     };
     client.close().await;
-    done
+    result
 }
 
-/// Whether a plan was made for this cluster as it is.
+/// Checks that a plan was created for this cluster and its current epoch.
 fn check(
-    document: &Document<serde::de::IgnoredAny>,
+    document: &PlanFile<serde::de::IgnoredAny>,
     cluster: ClusterId,
     now: atoll_ring::Epoch,
-) -> Result<()> {
+) -> CliResult<()> {
     if document.cluster != cluster {
-        let what =
-            format!("this plan was made for cluster {}, and this is {cluster}", document.cluster);
-        return Err(Failed::unchanged(what).hint("another --cluster, or a plan for this one"));
+        let message = format!(
+            "this plan is for cluster {}, but the selected cluster is {cluster}",
+            document.cluster
+        );
+        return Err(
+            CliError::unchanged(message).hint("check --cluster, or create a plan for this cluster")
+        );
     }
     if document.plan.base != now {
-        return Err(rejected(&Rejected::OtherEpoch { made_for: document.plan.base, now }));
+        return Err(rejected(&Rejected::OtherEpoch {
+            planned_for: document.plan.base,
+            current: now,
+        }));
     }
     Ok(())
 }
 
-fn read(path: &Path) -> Result<Document<serde::de::IgnoredAny>> {
-    let refused = |why: String| {
-        Failed::refused(format!("{}: {why}", path.display()))
-            .hint("atoll cluster … --dry-run > FILE makes one")
+fn read(path: &Path) -> CliResult<PlanFile<serde::de::IgnoredAny>> {
+    let refused = |reason: String| {
+        CliError::refused(format!("{}: {reason}", path.display()))
+            .hint("create a plan with `atoll cluster … --dry-run > FILE`")
     };
     let text = small_file::read_text(path, VIEW_BYTES_MAX)
-        .map_err(|error| refused(format!("cannot be read: {error}")))?;
-    let document: Document<serde::de::IgnoredAny> = serde_json::from_str(&text)
-        .map_err(|error| refused(format!("is no plan: {}", small_file::in_short(error))))?;
+        .map_err(|error| refused(format!("cannot read the file: {error}")))?;
+    let document: PlanFile<serde::de::IgnoredAny> =
+        serde_json::from_str(&text).map_err(|error| {
+            refused(format!("invalid plan: {}", small_file::truncate_message(error)))
+        })?;
     if document.schema != SCHEMA {
-        return Err(refused(format!("is {}, and this program reads {SCHEMA}", document.schema)));
+        return Err(refused(format!("unsupported schema {}; expected {SCHEMA}", document.schema)));
     }
     Ok(document)
 }
@@ -130,7 +155,7 @@ mod tests {
     use super::*;
     use crate::exit::Exit;
 
-    fn plan() -> (ClusterId, Plan) {
+    fn plan() -> (ClusterId, RebalancePlan) {
         let members = (1..=4).map(|id: u16| Member {
             id: NodeId(id.into()),
             incarnation: 0,
@@ -142,29 +167,29 @@ mod tests {
         let cluster = ClusterId([7; 16]);
         let partitions = Partitions::new(64).unwrap();
         let (view, _) = View::create(cluster, partitions, 3, members.collect()).unwrap();
-        (cluster, Plan::of(&view, &Wish::Leave { node: NodeId(2) }).unwrap())
+        (cluster, RebalancePlan::new(&view, &TopologyChange::Leave { node: NodeId(2) }).unwrap())
     }
 
-    /// A plan reads back from its file as itself. Of another cluster, or of another epoch, it is refused with the number
-    /// for that and what to type.
     #[test]
-    fn from_the_file_and_stale() {
+    fn plan_file_round_trips_and_is_rejected_for_another_cluster_or_epoch() {
         let (cluster, plan) = plan();
         assert!(!plan.moves.is_empty());
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("leave.plan");
-        let means = shown::in_numbers(&plan, &Cost::default());
-        let document = Document { schema: SCHEMA.into(), cluster, means, plan: plan.clone() };
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("leave.plan");
+        let summary = plan_output::document(&plan, &CostEstimate::default());
+        let document = PlanFile { schema: SCHEMA.into(), cluster, summary, plan: plan.clone() };
         std::fs::write(&path, serde_json::to_string_pretty(&document).unwrap()).unwrap();
         let document = read(&path).unwrap();
         assert_eq!(document.plan, plan);
         check(&document, cluster, Epoch(1)).unwrap();
-        for (cluster, now, word) in
-            [(cluster, Epoch(2), "made for epoch 1"), (ClusterId([8; 16]), Epoch(1), "0808")]
+        for (cluster, now, expected) in
+            [(cluster, Epoch(2), "planned for epoch 1"), (ClusterId([8; 16]), Epoch(1), "0808")]
         {
             let failed = check(&document, cluster, now).unwrap_err();
             assert_eq!(failed.exit, Exit::Refused);
-            assert!(failed.what.contains(word) && failed.what.contains("nothing was changed"));
+            assert!(
+                failed.message.contains(expected) && failed.message.contains("nothing was changed")
+            );
             assert!(failed.hint.is_some());
         }
         for text in ["", "{}", "not JSON"] {

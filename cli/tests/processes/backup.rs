@@ -1,4 +1,4 @@
-//! Backup and restore, as a person does it.
+//! End-to-end tests of backup and restore.
 
 use std::{
     fs,
@@ -12,33 +12,33 @@ use std::{
 use atoll_client::Options;
 use serde_json::Value;
 
-use crate::testnet::{Ran, Testnet, until};
+use crate::testnet::{CommandOutput, ProcessTestnet, until};
 
 fn json(text: &str) -> Value {
     serde_json::from_str(text).expect("JSON")
 }
 
-fn path(folder: &Path) -> &str {
-    folder.to_str().expect("plain names")
+fn path(dir: &Path) -> &str {
+    dir.to_str().expect("plain names")
 }
 
-/// A folder for backups that goes with the test.
-fn place() -> (tempfile::TempDir, PathBuf) {
-    let folder = tempfile::tempdir().expect("a directory");
-    let backup = folder.path().join("monday");
-    (folder, backup)
+/// Returns a temporary directory and the path for a backup in it.
+fn backup_location() -> (tempfile::TempDir, PathBuf) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let backup = dir.path().join("monday");
+    (dir, backup)
 }
 
-/// Refused: exit 2, these words, and a command that helps.
-fn refused(ran: &Ran, words: &[&str]) {
+/// Asserts exit code 2, the given message fragments and a hint.
+fn assert_refused(ran: &CommandOutput, fragments: &[&str]) {
     assert_eq!(ran.code, 2, "{ran:?}");
-    for word in words.iter().chain(&["try"]) {
-        assert!(ran.stderr.contains(word), "no {word:?} in {ran:?}");
+    for fragment in fragments.iter().chain(&["hint"]) {
+        assert!(ran.stderr.contains(fragment), "no {fragment:?} in {ran:?}");
     }
 }
 
-/// Puts `load-0`, `load-1` and so on until told to stop; gives how many were acknowledged.
-async fn load(testnet: &Testnet, acknowledged: Arc<AtomicU32>, stop: Arc<AtomicBool>) {
+/// Writes `load-0`, `load-1` and so on until `stop` is set, counting the acknowledged writes.
+async fn load(testnet: &ProcessTestnet, acknowledged: Arc<AtomicU32>, stop: Arc<AtomicBool>) {
     let client = testnet.client().await;
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
@@ -51,12 +51,12 @@ async fn load(testnet: &Testnet, acknowledged: Arc<AtomicU32>, stop: Arc<AtomicB
     client.close().await;
 }
 
-/// A testnet is backed up under load, removed with everything, and comes back from the backup: each write that was acknowledged
-/// before the backup began is read, and the ring can change again.
+/// Every write acknowledged before the backup started must be readable, and topology changes must
+/// work again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_whole_testnet_comes_back() {
-    let testnet = Arc::new(Testnet::up_with_partitions(3, 30_100, 64));
-    let (_folder, backup) = place();
+async fn removed_testnet_is_restored_from_a_backup_taken_under_load() {
+    let testnet = Arc::new(ProcessTestnet::up_with_partitions(3, 30_100, 64));
+    let (_dir, backup) = backup_location();
     testnet.create_bucket("tags", "set");
     testnet.ok(&["set", "add", "colours", "red", "--bucket", "tags"]);
     let (acknowledged, stop) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicBool::new(false)));
@@ -81,7 +81,7 @@ async fn a_whole_testnet_comes_back() {
     assert_eq!(report["nodes"].as_array().map(Vec::len), Some(3));
 
     testnet.ok(&["testnet", "down", "--remove"]);
-    assert!(!testnet.folder().exists());
+    assert!(!testnet.dir().exists());
     assert!(report["created"] == true && report["verification"]["ok"] == true, "{report}");
     let report = json(&testnet.ok(&["cluster", "backup", path(&backup), "--verify", "-o", "json"]));
     assert!(report["created"] == false && report["verification"]["ok"] == true, "{report}");
@@ -92,8 +92,8 @@ async fn a_whole_testnet_comes_back() {
 
     let client = testnet.client().await;
     for number in 0..before {
-        let got = client.get(format!("load-{number}").as_bytes(), &Options::default()).await;
-        assert!(!got.expect("all nodes are up").values.is_empty(), "load-{number} of {before}");
+        let read = client.get(format!("load-{number}").as_bytes(), &Options::default()).await;
+        assert!(!read.expect("all nodes are up").values.is_empty(), "load-{number} of {before}");
     }
     client.close().await;
     assert!(testnet.ok(&["set", "members", "colours", "--bucket", "tags"]).contains("red"));
@@ -106,12 +106,10 @@ async fn a_whole_testnet_comes_back() {
     testnet.ok(&["cluster", "alter", "n2", "--weight", "2", "--yes", "--wait"]);
 }
 
-/// One node has lost its disk. It comes back from the backup, the others bring it the rest, and what they had acknowledged
-/// since the backup stays.
 #[test]
-fn one_node_comes_back_among_the_living() {
-    let testnet = Testnet::up(3, 30_200);
-    let (_folder, backup) = place();
+fn restored_node_catches_up_with_writes_made_after_the_backup() {
+    let testnet = ProcessTestnet::up(3, 30_200);
+    let (_dir, backup) = backup_location();
     testnet.ok(&["put", "old", "1", "-w", "all"]);
     testnet.ok(&["cluster", "backup", path(&backup)]);
     testnet.ok(&["put", "old", "2", "-w", "all"]);
@@ -119,86 +117,93 @@ fn one_node_comes_back_among_the_living() {
     testnet.ok(&["testnet", "fault", "add", "wipe", "n2"]);
     let config = testnet.node_config(2);
     let restore = ["cluster", "restore", path(&backup), "--config", path(&config)];
-    until("the others know that it is gone", || testnet.run(&restore).code == 0);
+    until("the other nodes detect that n2 is down", || testnet.run(&restore).code == 0);
     testnet.ok(&["testnet", "start", "n2"]);
     assert!(testnet.log(2).contains("restored from the backup of"), "{}", testnet.log(2));
     for (key, value) in [("old", "2"), ("new", "3")] {
-        let got = testnet.ok(&["get", key, "--via", "n2", "--strict", "-o", "json"]);
-        assert!(got.contains(&format!("\"{value}\"")), "{got}");
+        let read = testnet.ok(&["get", key, "--via", "n2", "--strict", "-o", "json"]);
+        assert!(read.contains(&format!("\"{value}\"")), "{read}");
     }
-    refused(&testnet.run(&restore), &["holds data already", "--set-aside"]);
+    assert_refused(&testnet.run(&restore), &["already contains data", "--set-aside"]);
 }
 
-/// Whatever can be seen to be wrong is refused with the reason and what to type, and nothing is changed.
 #[test]
-fn what_is_refused() {
-    let testnet = Testnet::up(2, 30_300);
-    let (folder, backup) = place();
+fn invalid_backup_and_restore_commands_are_rejected_without_changes() {
+    let testnet = ProcessTestnet::up(2, 30_300);
+    let (dir, backup) = backup_location();
     testnet.ok(&["put", "k", "v", "-w", "all"]);
     testnet.ok(&["cluster", "backup", path(&backup)]);
     let config = testnet.node_config(1);
     let restore = ["cluster", "restore", path(&backup), "--config", path(&config)];
 
-    refused(&testnet.run(&["cluster", "backup", path(&backup)]), &["not empty"]);
-    refused(&testnet.run(&["cluster", "restore", path(folder.path())]), &["no whole backup"]);
-    refused(&testnet.run(&["cluster", "restore", path(&backup)]), &["runs", "testnet down dev"]);
-    refused(&testnet.run(&restore), &["holds data already", "--set-aside"]);
-    let aside = [&restore[..], &["--set-aside"]].concat();
-    refused(&testnet.run(&aside), &["n1 runs", "stop n1"]);
+    assert_refused(&testnet.run(&["cluster", "backup", path(&backup)]), &["not empty"]);
+    assert_refused(
+        &testnet.run(&["cluster", "restore", path(dir.path())]),
+        &["not a complete backup"],
+    );
+    assert_refused(
+        &testnet.run(&["cluster", "restore", path(&backup)]),
+        &["is running", "testnet down dev"],
+    );
+    assert_refused(&testnet.run(&restore), &["already contains data", "--set-aside"]);
+    let restore_aside = [&restore[..], &["--set-aside"]].concat();
+    assert_refused(&testnet.run(&restore_aside), &["n1 is still running", "stop n1"]);
 
-    // n1 is gone, n2 lives
+    // n1 is wiped and n2 is running
     testnet.ok(&["testnet", "fault", "add", "wipe", "n1"]);
-    let whole = [&restore[..], &["--whole-cluster"]].concat();
+    let restore_cluster = [&restore[..], &["--whole-cluster"]].concat();
     until("n2 knows that n1 is gone", || {
-        let ran = testnet.run(&whole);
-        refused(&ran, &["runs"]);
-        ran.stderr.contains("n2 runs") && ran.stderr.contains("without --whole-cluster")
+        let ran = testnet.run(&restore_cluster);
+        assert_refused(&ran, &["running"]);
+        ran.stderr.contains("n2 is running") && ran.stderr.contains("without --whole-cluster")
     });
-    assert_eq!(fs::read_dir(testnet.folder().join("n1/data")).expect("there").count(), 0);
+    assert_eq!(fs::read_dir(testnet.dir().join("n1/data")).expect("the file exists").count(), 0);
 
-    // nobody lives
+    // all nodes are stopped
     testnet.ok(&["testnet", "down"]);
-    refused(&testnet.run(&restore), &["no other node answers", "--whole-cluster"]);
-    refused(&testnet.run(&["cluster", "restore", path(&backup)]), &["n2", "holds data already"]);
+    assert_refused(&testnet.run(&restore), &["no other node is reachable", "--whole-cluster"]);
+    assert_refused(
+        &testnet.run(&["cluster", "restore", path(&backup)]),
+        &["n2", "already contains data"],
+    );
 
-    // a file that is cut, one with a byte that changed, and one of another backup
+    // a truncated file, a file with a flipped bit, and the file of another node
     let file = backup.join("n1.rows");
     let good = fs::read(&file).expect("written");
     let mut changed = good.clone();
     changed[good.len() / 2] ^= 1;
-    for (bytes, word) in
-        [(&good[..good.len() - 9], "is not whole"), (&changed, "is damaged in page")]
+    for (bytes, fragment) in
+        [(&good[..good.len() - 9], "is truncated"), (&changed, "is corrupt in page")]
     {
-        fs::write(&file, bytes).expect("ours");
-        refused(&testnet.run(&whole), &[word, "earlier one"]);
+        fs::write(&file, bytes).expect("writable");
+        assert_refused(&testnet.run(&restore_cluster), &[fragment, "earlier backup"]);
         let ran = testnet.run(&["cluster", "backup", path(&backup), "--verify", "-o", "json"]);
-        assert!(ran.code == 1 && ran.stderr.contains(&format!("n1.rows {word}")), "{ran:?}");
+        assert!(ran.code == 1 && ran.stderr.contains(&format!("n1.rows {fragment}")), "{ran:?}");
         assert_eq!(json(&ran.stdout)["verification"]["ok"], false);
     }
-    fs::copy(backup.join("n2.rows"), &file).expect("ours");
-    refused(&testnet.run(&whole), &["not the file that was written for n1"]);
-    fs::write(&file, good).expect("ours");
+    fs::copy(backup.join("n2.rows"), &file).expect("writable");
+    assert_refused(&testnet.run(&restore_cluster), &["not the file that was written for n1"]);
+    fs::write(&file, good).expect("writable");
 
-    // another cluster's settings
-    let other = folder.path().join("other");
+    // the configuration of another cluster
+    let other = dir.path().join("other");
     let init = ["cluster", "init", path(&other), "--node", "127.0.0.1:30390", "--replicas", "1"];
     testnet.ok(&init);
     let config = other.join("n1/node.toml");
-    let strange = ["cluster", "restore", path(&backup), "--config", path(&config)];
-    refused(&testnet.run(&strange), &["is of cluster", "belongs to cluster"]);
+    let restore_foreign = ["cluster", "restore", path(&backup), "--config", path(&config)];
+    assert_refused(&testnet.run(&restore_foreign), &["is from cluster", "belongs to cluster"]);
     assert!(!other.join("n1/data").exists());
 }
 
-/// A node that is down is not forgotten silently: it must be left out by name.
 #[test]
-fn a_node_that_is_down_is_named() {
-    let testnet = Testnet::up(3, 30_400);
-    let (_folder, backup) = place();
+fn backup_fails_unless_a_down_node_is_excluded() {
+    let testnet = ProcessTestnet::up(3, 30_400);
+    let (_dir, backup) = backup_location();
     testnet.ok(&["testnet", "kill", "n3"]);
     let ran = testnet.run(&["cluster", "backup", path(&backup)]);
     assert!(ran.code != 0 && ran.stderr.contains("--without n3"), "{ran:?}");
     assert!(!backup.exists());
-    let made = testnet.ok(&["cluster", "backup", path(&backup), "--without", "n3"]);
-    assert!(made.contains("n3 is not in it"), "{made}");
+    let created = testnet.ok(&["cluster", "backup", path(&backup), "--without", "n3"]);
+    assert!(created.contains("n3 was excluded"), "{created}");
     assert!(backup.join("n2.rows").exists() && !backup.join("n3.rows").exists());
 }

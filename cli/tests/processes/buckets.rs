@@ -1,23 +1,23 @@
-//! Buckets from the command line: made, filled, altered, dropped, and what each refusal says.
+//! End-to-end tests of the bucket commands and their errors.
 
 use serde_json::Value;
 
-use crate::testnet::{TIMEOUT, Testnet};
+use crate::testnet::{ProcessTestnet, TIMEOUT};
 
-fn json(testnet: &Testnet, arguments: &[&str]) -> Value {
+fn json(testnet: &ProcessTestnet, arguments: &[&str]) -> Value {
     let text = testnet.ok(&[arguments, &["-o", "json"]].concat());
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
 }
 
-/// A bucket has its own keys, its own choices and an end; every node knows it when the command comes back.
+/// Every node must have a change by the time the command returns.
 #[test]
-fn the_life_of_a_bucket() {
-    let testnet = Testnet::up(5, 29_100);
-    let made = json(&testnet, &["bucket", "create", "carts", "--kind", "register", "--n", "2"]);
-    assert_eq!(made["changed"], true);
-    assert_eq!(made["known_on"].as_array().map(Vec::len), Some(5), "{made}");
+fn bucket_is_created_altered_dropped_and_recreated() {
+    let testnet = ProcessTestnet::up(5, 29_100);
+    let created = json(&testnet, &["bucket", "create", "carts", "--kind", "register", "--n", "2"]);
+    assert_eq!(created["changed"], true);
+    assert_eq!(created["known_on"].as_array().map(Vec::len), Some(5), "{created}");
     let again = json(&testnet, &["bucket", "create", "carts", "--kind", "register", "--n", "2"]);
-    assert_eq!((&again["changed"], &again["id"]), (&false.into(), &made["id"]));
+    assert_eq!((&again["changed"], &again["id"]), (&false.into(), &created["id"]));
 
     testnet.ok(&["put", "k", "in carts", "--bucket", "carts", "--timeout", TIMEOUT]);
     testnet.ok(&["put", "k", "in default"]);
@@ -34,10 +34,10 @@ fn the_life_of_a_bucket() {
         (&read["receipt"]["needed"], &read["receipt"]["owners_needed"]),
         (&1.into(), &1.into())
     );
-    let shown = json(&testnet, &["bucket", "list", "carts"]);
-    assert_eq!(shown["properties"]["timeout"], "2s", "{shown}");
-    let knowing = shown["nodes"].as_object().expect("by node").values();
-    assert_eq!(knowing.filter(|says| *says == "knows").count(), 5, "{shown}");
+    let details = json(&testnet, &["bucket", "list", "carts"]);
+    assert_eq!(details["properties"]["timeout"], "2s", "{details}");
+    let node_states = details["nodes"].as_object().expect("by node").values();
+    assert_eq!(node_states.filter(|state| *state == "current").count(), 5, "{details}");
     testnet.ok(&["bucket", "alter", "carts", "--unset", "r", "--unset", "sloppy"]);
     let read = json(&testnet, &["get", "k", "--bucket", "carts"]);
     assert_eq!(read["receipt"]["needed"], 2);
@@ -45,8 +45,8 @@ fn the_life_of_a_bucket() {
     testnet.ok(&["del", "k", "--bucket", "carts", "--timeout", TIMEOUT]);
     assert_eq!(testnet.run(&["get", "k", "--bucket", "carts"]).code, 3);
     testnet.ok(&["put", "k", "again", "--bucket", "carts", "--timeout", TIMEOUT]);
-    let asks = testnet.run(&["bucket", "drop", "carts"]);
-    assert!(asks.code == 2 && asks.stderr.contains("--yes"), "{asks:?}");
+    let unconfirmed = testnet.run(&["bucket", "drop", "carts"]);
+    assert!(unconfirmed.code == 2 && unconfirmed.stderr.contains("--yes"), "{unconfirmed:?}");
     testnet.ok(&["bucket", "drop", "carts", "--yes"]);
     let gone = testnet.run(&["get", "k", "--bucket", "carts"]);
     assert!(gone.code == 2 && gone.stderr.contains("was dropped"), "{gone:?}");
@@ -59,21 +59,20 @@ fn the_life_of_a_bucket() {
     assert_eq!(testnet.run(&["get", "k", "--bucket", "carts"]).code, 3, "a new one is empty");
 }
 
-/// Each rule by its words, and nothing changed.
 #[test]
-fn what_cannot_be_says_why() {
-    let testnet = Testnet::up(3, 29_200);
+fn invalid_bucket_commands_report_the_violated_rule() {
+    let testnet = ProcessTestnet::up(3, 29_200);
     testnet.ok(&["bucket", "create", "a", "--kind", "counter", "--n", "2"]);
     let before = testnet.ok(&["bucket", "list", "--all", "-o", "json"]);
     let long = "x".repeat(129);
     let cases: &[(&[&str], i32, &str)] = &[
-        (&["create", "", "--kind", "set"], 2, "needs a name"),
-        (&["create", &long, "--kind", "set"], 2, "at most 128 bytes, this one 129"),
-        (&["create", "a\tb", "--kind", "set"], 2, "no control characters"),
-        (&["create", "a@b", "--kind", "set"], 2, "no `@`"),
+        (&["create", "", "--kind", "set"], 2, "name is empty"),
+        (&["create", &long, "--kind", "set"], 2, "has 129 bytes; the maximum is 128"),
+        (&["create", "a\tb", "--kind", "set"], 2, "must not contain control characters"),
+        (&["create", "a@b", "--kind", "set"], 2, "must not contain `@`"),
         (&["create", "default", "--kind", "set"], 2, "choose another name"),
         (&["create", "b", "--kind", "list"], 2, "register"),
-        (&["create", "b", "--kind", "set", "--n", "4"], 2, "more than the 3 owners"),
+        (&["create", "b", "--kind", "set", "--n", "4"], 2, "exceeds the 3 owners"),
         (&["create", "b", "--kind", "set", "--n", "0"], 2, "N=0"),
         (&["create", "b", "--kind", "lww", "--ttl", "0s"], 2, "time to live of 0"),
         (&["create", "b", "--kind", "lww", "--ttl", "101years"], 2, "at most 100 years"),
@@ -82,20 +81,20 @@ fn what_cannot_be_says_why() {
         (&["create", "b", "--kind", "set", "--timeout", "61s"], 2, "60000 ms"),
         (&["create", "b", "--kind", "register", "--value-bytes-max", "1048577"], 2, "1048576"),
         (&["create", "b", "--kind", "set", "--elements-max", "1001"], 2, "1 to 1000"),
-        (&["create", "a", "--kind", "set", "--n", "2"], 8, "exists already, as counter"),
-        (&["alter", "a", "--kind", "set"], 2, "kind of a bucket is fixed"),
-        (&["alter", "a", "--n", "3"], 2, "N of a bucket is fixed"),
-        (&["alter", "a"], 2, "nothing to alter"),
+        (&["create", "a", "--kind", "set", "--n", "2"], 8, "already exists, as counter"),
+        (&["alter", "a", "--kind", "set"], 2, "cannot change the kind of a bucket"),
+        (&["alter", "a", "--n", "3"], 2, "cannot change the N of a bucket"),
+        (&["alter", "a"], 2, "no properties to alter"),
         (&["alter", "b", "-r", "1"], 2, "no bucket `b`"),
         (&["alter", "a", "-w", "3"], 2, "w=3"),
         (&["drop", "default", "--yes"], 2, "cannot be dropped"),
         (&["drop", "b", "--yes"], 2, "no bucket `b`"),
         (&["list", "a@12"], 2, "8 to 32 hexadecimal digits"),
     ];
-    for (arguments, code, words) in cases {
+    for (arguments, code, fragment) in cases {
         let ran = testnet.run(&[&["bucket"], *arguments].concat());
         assert_eq!(ran.code, *code, "atoll bucket {}: {ran:?}", arguments.join(" "));
-        assert!(ran.stderr.contains(words), "{:?} does not say {words}", ran.stderr);
+        assert!(ran.stderr.contains(fragment), "{:?} does not contain {fragment}", ran.stderr);
         assert!(ran.stdout.is_empty(), "an error belongs on stderr: {ran:?}");
     }
     assert_eq!(testnet.ok(&["bucket", "list", "--all", "-o", "json"]), before);

@@ -1,5 +1,5 @@
-//! A cluster on several machines, as far as one machine can play them: each node runs from the folder that was made for
-//! it, moved to another place.
+//! Tests of a multi-host cluster, simulated on one machine: each node runs from a copy of the
+//! directory that was generated for it.
 
 use std::{
     fs::{self, File},
@@ -10,70 +10,72 @@ use std::{
 
 use serde_json::Value;
 
-use crate::testnet::{Ran, TIMEOUT, edit, until};
+use crate::testnet::{CommandOutput, TIMEOUT, edit, until};
 
-/// From its credentials to a renewed certificate, with three nodes that are never restarted.
 #[test]
-fn a_cluster_of_ones_own() {
+fn cluster_is_initialized_and_certificates_are_renewed_without_restart() {
     let site = Site::new(26_000, 3);
-    let made = site.init("prod");
-    for word in ["scp -rp", "--first-start", "users/operator/profile.toml", "ca.key"] {
-        assert!(made.contains(word), "{made}");
+    let created = site.init("prod");
+    for fragment in ["scp -rp", "--first-start", "users/operator/profile.toml", "ca.key"] {
+        assert!(created.contains(fragment), "{created}");
     }
-    let hosts: Vec<Host> = (1..=3).map(|node| site.start("prod", node)).collect();
+    let hosts: Vec<HostProcess> = (1..=3).map(|node| site.start("prod", node)).collect();
     let (operator, client) = (site.profile("prod", "operator"), site.profile("prod", "client"));
     until("all nodes are up", || site.run(&["status", "--cluster", &operator]).code == 0);
 
     site.ok(&["put", "greeting", "hello", "-w", "all", "--timeout", TIMEOUT, "--cluster", &client]);
-    let got = site.ok(&["get", "greeting", "-r", "all", "--cluster", &client]);
-    assert!(got.contains("hello"), "{got}");
+    let read = site.ok(&["get", "greeting", "-r", "all", "--cluster", &client]);
+    assert!(read.contains("hello"), "{read}");
 
-    // the certificates are fresh: nobody is reminded
+    // new certificates produce no expiry warning
     let status = site.run(&["status", "--cluster", &client]);
     assert!(!status.stdout.contains("expires") && status.stderr.is_empty(), "{status:?}");
 
-    // renewed, copied to its host, and taken without a restart
+    // a renewed certificate is reloaded without a restart
     let before = site.node_status(&client, 2)["certificate_expires_ms"].as_u64().expect("a number");
-    let renewed = site.ok(&["cluster", "renew", &site.at("prod"), "n2", "--days", "500"]);
+    let renewed = site.ok(&["cluster", "renew", &site.path_text("prod"), "n2", "--days", "500"]);
     assert!(renewed.contains("n2") && !renewed.contains("n1"), "{renewed}");
     site.copy_certificate("prod", 2);
     until("n2 shows its new certificate", || {
         site.node_status(&client, 2)["certificate_expires_ms"].as_u64() > Some(before)
     });
-    // and with a new key as well: the key first, then the certificate
-    site.ok(&["cluster", "renew", &site.at("prod"), "n2", "--new-keys", "--days", "20"]);
-    fs::copy(site.folder("prod/n2/node.key"), site.folder("host2/node.key")).expect("ours");
+    // with a new key, the key is copied before the certificate
+    site.ok(&["cluster", "renew", &site.path_text("prod"), "n2", "--new-keys", "--days", "20"]);
+    fs::copy(site.path("prod/n2/node.key"), site.path("host2/node.key"))
+        .expect("test-owned resource");
     site.copy_certificate("prod", 2);
-    until("a certificate with few days left is spoken of", || {
+    until("status warns about a certificate that expires soon", || {
         let status = site.run(&["status", "--cluster", &client]);
         status.code == 0
-            && status.stdout.contains("certificate expires in 19 days: atoll cluster renew DIR n2")
+            && status
+                .stdout
+                .contains("certificate expires in 19 days; run `atoll cluster renew DIR n2`")
     });
     let status = site.node_status(&client, 2);
     assert!(status["certificate_expires"].as_str().expect("a date").ends_with('Z'), "{status}");
 
-    // what is of no use is said, and the node goes on with what it has
-    fs::write(site.folder("host1/node.pem"), "garbage").expect("ours");
-    until("n1 complains", || {
+    // an invalid certificate is reported, and the node keeps the old one
+    fs::write(site.path("host1/node.pem"), "garbage").expect("test-owned resource");
+    until("n1 reports the invalid certificate", || {
         let status = site.run(&["status", "--cluster", &client]);
         status.code == 0 && status.stdout.contains("certificate not renewed")
     });
     site.ok(&["put", "greeting", "again", "-w", "all", "--timeout", TIMEOUT, "--cluster", &client]);
 
     for mut host in hosts {
-        let ended = host.process.try_wait().expect("ours");
+        let exit_status = host.process.try_wait().expect("test-owned resource");
         assert!(
-            ended.is_none(),
-            "{}: {ended:?}",
+            exit_status.is_none(),
+            "{}: {exit_status:?}",
             fs::read_to_string(&host.log).unwrap_or_default()
         );
     }
 }
 
-/// A new user gets in with his profile alone; one of another cluster does not, not even if he trusts us; one whose
-/// certificate ends soon is told so.
+/// A user of another cluster is rejected even if that user trusts this cluster's CA. A certificate
+/// that expires soon produces a warning.
 #[test]
-fn certificates_that_are_admitted() {
+fn only_certificates_of_this_cluster_are_accepted() {
     let site = Site::new(26_100, 1);
     site.init("prod");
     site.init("other"); // at the same addresses
@@ -81,10 +83,10 @@ fn certificates_that_are_admitted() {
     let client = site.profile("prod", "client");
     until("the node is up", || site.run(&["status", "--cluster", &client]).code == 0);
 
-    let made = site.ok(&["cluster", "client-cert", &site.at("prod"), "--name", "alice"]);
-    assert!(made.contains("users/alice/profile.toml"), "{made}");
-    let bob = site.at("elsewhere/bob");
-    let prod = site.at("prod");
+    let created = site.ok(&["cluster", "client-cert", &site.path_text("prod"), "--name", "alice"]);
+    assert!(created.contains("users/alice/profile.toml"), "{created}");
+    let bob = site.path_text("elsewhere/bob");
+    let prod = site.path_text("prod");
     let days = ["--role", "operator", "--days", "9"];
     let arguments = ["cluster", "client-cert", &prod, "--name", "bob", "--out", &bob];
     site.ok(&[&arguments[..], &days].concat());
@@ -101,24 +103,25 @@ fn certificates_that_are_admitted() {
     assert!(site.ok(&["get", "k", "--cluster", &bob]).contains("of alice"));
     let status = site.run(&["status", "--cluster", &bob]);
     assert_eq!(status.code, 0, "{status:?}");
-    assert!(status.stderr.contains("your certificate") && status.stderr.contains("8 days"));
+    assert!(status.stderr.contains("client certificate") && status.stderr.contains("8 days"));
     let document: Value =
         serde_json::from_str(&site.ok(&["status", "--cluster", &bob, "-o", "json"])).expect("JSON");
     assert!(document["warning"].as_str().is_some_and(|text| text.contains("8 days")), "{document}");
 
-    let stranger = site.profile("other", "client");
-    let ran = site.run(&["get", "k", "--cluster", &stranger]);
+    let foreign_profile = site.profile("other", "client");
+    let ran = site.run(&["get", "k", "--cluster", &foreign_profile]);
     assert_eq!(ran.code, 4, "{ran:?}");
-    fs::copy(site.folder("prod/ca.pem"), site.folder("other/users/client/ca.pem")).expect("ours");
-    let ran = site.run(&["get", "k", "--cluster", &stranger]);
+    fs::copy(site.path("prod/ca.pem"), site.path("other/users/client/ca.pem"))
+        .expect("test-owned resource");
+    let ran = site.run(&["get", "k", "--cluster", &foreign_profile]);
     assert_eq!(ran.code, 4, "{ran:?}");
 }
 
-/// When all first nodes had been replaced, no profile led to the cluster any more, and new ones named the dead nodes, too. Now a
-/// profile learns from each use where the nodes are, a new one is written with that, and one that slept too long says which
-/// addresses it tried and takes another.
+/// Regression test: after all initial nodes had been replaced, no profile could reach the cluster.
+/// Profiles are now updated on each use, new ones list the current nodes, and an outdated one
+/// reports the addresses tried and accepts `ATOLL_SEEDS`.
 #[test]
-fn a_cluster_outlives_its_first_nodes() {
+fn profiles_keep_working_after_all_initial_nodes_are_replaced() {
     let site = Site::new(26_350, 1);
     let [second, late] = [0, 1].map(|at| format!("127.0.0.1:{}", Site::new(26_450, 2).ports[at]));
     site.init("prod");
@@ -127,10 +130,10 @@ fn a_cluster_outlives_its_first_nodes() {
     until("n1 is up", || site.run(&["status", "--cluster", &operator]).code == 0);
     site.ok(&["put", "k", "kept", "--timeout", TIMEOUT, "--cluster", &operator]);
 
-    let prod = site.at("prod");
+    let prod = site.path_text("prod");
     for (host, address) in [("host2", &late), ("host3", &second)] {
-        let (file, dir) = (site.at(&format!("{host}.join")), site.at(host));
-        site.ok(&["cluster", "token", &prod, "--out", &file]);
+        let (file, dir) = (site.path_text(&format!("{host}.join")), site.path_text(host));
+        site.ok(&["cluster", "invite", &prod, "--out", &file]);
         site.ok(&["cluster", "join", &file, "--listen", address, "--dir", &dir, "--later"]);
     }
     let _second = site.run_node("host3");
@@ -138,7 +141,7 @@ fn a_cluster_outlives_its_first_nodes() {
         site.run(&["cluster", "join", "n3", "--yes", "--wait", "--cluster", &operator]).code == 0
     });
     site.ok(&["cluster", "leave", "n1", "--yes", "--wait", "--cluster", &operator]);
-    until("n1 ends", || host.process.try_wait().expect("ours").is_some());
+    until("n1 ends", || host.process.try_wait().expect("test-owned resource").is_some());
 
     assert_eq!(site.ok(&["get", "k", "--raw", "--cluster", &operator]), "kept");
     site.ok(&["cluster", "client-cert", &prod, "--name", "ann"]);
@@ -148,18 +151,18 @@ fn a_cluster_outlives_its_first_nodes() {
     assert!(text.contains(&second) && !text.contains(&first), "{text}");
     assert_eq!(site.ok(&["get", "k", "--raw", "--cluster", &ann]), "kept");
 
-    // nobody has used this one since
-    let asks = ["get", "k", "--raw", "--cluster", &client];
-    let lost = site.run(&asks);
+    // this profile has not been used since the membership changed
+    let get_args = ["get", "k", "--raw", "--cluster", &client];
+    let lost = site.run(&get_args);
     assert_eq!(lost.code, 4, "{lost:?}");
-    for word in [&*first, "ATOLL_SEEDS=IP:PORT"] {
-        assert!(lost.stderr.contains(word), "{lost:?}");
+    for fragment in [&*first, "ATOLL_SEEDS=IP:PORT"] {
+        assert!(lost.stderr.contains(fragment), "{lost:?}");
     }
-    let found = site.command(&asks).env("ATOLL_SEEDS", &second).output().expect("it runs");
+    let found = site.command(&get_args).env("ATOLL_SEEDS", &second).output().expect("it runs");
     assert_eq!(found.stdout, b"kept");
-    assert_eq!(site.ok(&asks), "kept");
+    assert_eq!(site.ok(&get_args), "kept");
 
-    // n2 was registered before n3 and knows nobody but n1. It is found by n3, and learns from it
+    // n2 registered before n3 and knows only n1, so n3 must contact it first
     let _late = site.run_node("host2");
     until("n2 joins", || {
         site.run(&["cluster", "join", "n2", "--yes", "--wait", "--cluster", &operator]).code == 0
@@ -167,14 +170,14 @@ fn a_cluster_outlives_its_first_nodes() {
     assert_eq!(site.ok(&["get", "k", "--raw", "--via", "n2", "--cluster", &operator]), "kept");
 }
 
-/// A machine comes back with another address. Its node starts there only once the ring knows: a copy of its directory would do
-/// the same.
+/// The node starts at the new address only after the change is committed, because a copy of its
+/// directory would otherwise look the same.
 #[test]
-fn a_node_moves_to_another_address() {
+fn node_starts_at_a_new_address_only_after_it_is_committed() {
     let site = Site::new(26_750, 3);
     let moved = format!("127.0.0.1:{}", Site::new(26_850, 1).ports[0]);
     site.init("prod");
-    let mut hosts: Vec<Host> = (1..=3).map(|node| site.start("prod", node)).collect();
+    let mut hosts: Vec<HostProcess> = (1..=3).map(|node| site.start("prod", node)).collect();
     let operator = site.profile("prod", "operator");
     until("all nodes are up", || site.run(&["status", "--cluster", &operator]).code == 0);
     site.ok(&["put", "k", "kept", "-w", "all", "--timeout", TIMEOUT, "--cluster", &operator]);
@@ -184,7 +187,7 @@ fn a_node_moves_to_another_address() {
     assert!(refused.code == 2 && refused.stderr.contains("stop n2"), "{refused:?}");
 
     drop(hosts.remove(1)); // killed
-    let settings = site.folder("host2/node.toml");
+    let settings = site.path("host2/node.toml");
     edit(&settings, &format!("127.0.0.1:{}", site.ports[1]), &moved);
     let config = settings.display().to_string();
     let too_early = site.run(&["node", "run", "--config", &config]);
@@ -192,25 +195,25 @@ fn a_node_moves_to_another_address() {
     let next = format!("atoll cluster alter n2 --address {moved}");
     assert!(too_early.stderr.contains(&next), "{too_early:?}");
 
-    until("nobody hears n2 any more", || site.run(&readdress).code == 0);
+    until("n2 is detected as down", || site.run(&readdress).code == 0);
     let again = site.run_node_again("host2");
     until("n2 is up again", || site.run(&["status", "--cluster", &operator]).code == 0);
     let via_n2 = ["get", "k", "--raw", "-r", "all", "--via", "n2", "--cluster", &operator];
     assert_eq!(site.ok(&via_n2), "kept");
     drop(again);
-    let _again = site.run_node_again("host2"); // its own view knows by now, or is told once more
+    // its stored view has the new address by now, or it fetches it again
+    let _again = site.run_node_again("host2");
     until("n2 is up again", || site.run(&["status", "--cluster", &operator]).code == 0);
 }
 
-/// What cannot be done is refused with exit 2 and the words a person would look for, and changes nothing.
 #[test]
-fn what_is_refused() {
+fn invalid_cluster_commands_exit_2_without_changes() {
     let site = Site::new(26_200, 0);
-    let (prod, nothing) = (site.at("prod"), site.at("nothing"));
+    let (prod, nothing) = (site.path_text("prod"), site.path_text("nothing"));
     let (n1, n2) = ("127.0.0.1:26201", "127.0.0.1:26202");
     let init = ["cluster", "init", &prod, "--node", n1, "--replicas", "1"];
     site.ok(&init);
-    let key = fs::read(site.folder("prod/ca.key")).expect("made");
+    let key = fs::read(site.path("prod/ca.key")).expect("made");
 
     let cases: &[(&[&str], &str)] = &[
         (&init, "not empty"),
@@ -220,41 +223,43 @@ fn what_is_refused() {
         (&["cluster", "init", &nothing, "--node", n1, "--node", n1, "--replicas", "2"], n1),
         (
             &["cluster", "init", &nothing, "--node", n1, "--node", &format!("n1={n2}")],
-            "n1 is named twice",
+            "n1 is listed twice",
         ),
         (&["cluster", "init", &nothing, "--node", n1, "--replicas", "1", "--days", "0"], "0 days"),
         (&["cluster", "init", &nothing, "--node", n1, "--partitions", "7"], "7"),
-        (&["cluster", "renew", &nothing, "--all"], "holds no cluster"),
+        (&["cluster", "renew", &nothing, "--all"], "not a cluster directory"),
         (&["cluster", "renew", &prod], "--all"),
-        (&["cluster", "renew", &prod, "n9"], "has no n9: it has n1, client, operator"),
+        (
+            &["cluster", "renew", &prod, "n9"],
+            "has no node or user named n9; it has n1, client, operator",
+        ),
         (&["cluster", "renew", &prod, "n1", "--days", "99999"], "1 to 1825"),
-        (&["cluster", "client-cert", &prod, "--name", "client"], "there already"),
+        (&["cluster", "client-cert", &prod, "--name", "client"], "already exists"),
         (&["cluster", "client-cert", &prod, "--name", "n4"], "n4"),
         (&["cluster", "client-cert", &prod, "--name", "a/b"], "a/b"),
         (&["cluster", "renew", &prod, "--all", "--cluster", "x"], "does not connect"),
     ];
-    for (arguments, word) in cases {
+    for (arguments, fragment) in cases {
         let ran = site.run(arguments);
         assert_eq!(ran.code, 2, "atoll {}: {ran:?}", arguments.join(" "));
-        assert!(ran.stderr.contains(word), "{:?} does not speak of {word}", ran.stderr);
+        assert!(ran.stderr.contains(fragment), "{:?} does not mention {fragment}", ran.stderr);
         assert!(ran.stdout.is_empty(), "an error belongs on stderr: {ran:?}");
     }
     assert!(!Path::new(&nothing).exists());
-    assert_eq!(fs::read(site.folder("prod/ca.key")).expect("still there"), key);
+    assert_eq!(fs::read(site.path("prod/ca.key")).expect("still there"), key);
 
-    fs::remove_file(site.folder("prod/ca.key")).expect("ours");
+    fs::remove_file(site.path("prod/ca.key")).expect("test-owned resource");
     let ran = site.run(&["cluster", "renew", &prod, "--all"]);
-    assert!(ran.code == 2 && ran.stderr.contains("bring the key back"), "{ran:?}");
+    assert!(ran.code == 2 && ran.stderr.contains("copy the key back"), "{ran:?}");
 }
 
-/// Completions and manual speak of every command, down to the last.
 #[test]
-fn completions_and_manual() {
+fn completions_and_man_pages_cover_all_commands() {
     let site = Site::new(26_300, 0);
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = site.ok(&["completions", shell]);
-        for word in ["client-cert", "testnet", "lookup", "completions", "first-start"] {
-            assert!(script.contains(word), "{shell} does not know {word}");
+        for fragment in ["client-cert", "testnet", "lookup", "completions", "first-start"] {
+            assert!(script.contains(fragment), "{shell} completions lack {fragment}");
         }
     }
     assert_eq!(site.run(&["completions", "tcsh"]).code, 2);
@@ -264,33 +269,34 @@ fn completions_and_manual() {
         let mut stdin = bash.stdin.take().expect("piped");
         std::io::Write::write_all(&mut stdin, script.as_bytes()).expect("bash reads");
         drop(stdin);
-        assert!(bash.wait().expect("ours").success(), "bash cannot read it");
+        assert!(bash.wait().expect("test-owned resource").success(), "bash cannot read it");
     }
 
     let first = site.ok(&["man"]);
     assert!(first.contains(".TH atoll 1") && first.contains("testnet"), "{first}");
-    site.ok(&["man", &site.at("man")]);
+    site.ok(&["man", &site.path_text("man")]);
     for page in ["atoll", "atoll-put", "atoll-cluster-renew", "atoll-testnet-up", "atoll-bench-run"]
     {
-        let text = fs::read_to_string(site.folder(&format!("man/{page}.1"))).expect(page);
+        let text = fs::read_to_string(site.path(&format!("man/{page}.1"))).expect(page);
         assert!(text.contains(".TH"), "{page}");
     }
-    let renew = fs::read_to_string(site.folder("man/atoll-cluster-renew.1")).expect("there");
+    let renew =
+        fs::read_to_string(site.path("man/atoll-cluster-renew.1")).expect("the file exists");
     assert!(renew.contains("new\\-keys"), "{renew}");
 }
 
-/// A folder that plays the operator's machine and the hosts.
+/// A directory that simulates the operator's machine and the hosts.
 struct Site {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     ports: Vec<u16>,
 }
 
-struct Host {
+struct HostProcess {
     process: Child,
     log: PathBuf,
 }
 
-impl Drop for Host {
+impl Drop for HostProcess {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -298,73 +304,76 @@ impl Drop for Host {
 }
 
 impl Site {
-    /// With free ports for so many nodes, searched from `base_port` on, which differs from test to test.
+    /// Creates a site with free ports for `nodes` nodes, searching from `base_port`, which must
+    /// differ between tests.
     fn new(base_port: u16, nodes: usize) -> Site {
         let free = |port: &u16| UdpSocket::bind(("127.0.0.1", *port)).is_ok();
         let ports = (base_port..base_port + 100).filter(free).take(nodes).collect();
-        Site { folder: tempfile::tempdir().expect("a directory"), ports }
+        Site { dir: tempfile::tempdir().expect("a directory"), ports }
     }
 
-    fn folder(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
     }
 
-    fn at(&self, name: &str) -> String {
-        self.folder(name).to_str().expect("plain path").to_owned()
+    fn path_text(&self, name: &str) -> String {
+        self.path(name).to_str().expect("plain path").to_owned()
     }
 
     fn profile(&self, cluster: &str, user: &str) -> String {
-        self.at(&format!("{cluster}/users/{user}/profile.toml"))
+        self.path_text(&format!("{cluster}/users/{user}/profile.toml"))
     }
 
     fn init(&self, cluster: &str) -> String {
         let nodes = self.ports.iter().map(|port| format!("--node=127.0.0.1:{port}"));
         let replicas = format!("--replicas={}", self.ports.len());
-        let folder = self.at(cluster);
-        let arguments = ["cluster".to_owned(), "init".to_owned(), folder, replicas];
+        let dir = self.path_text(cluster);
+        let arguments = ["cluster".to_owned(), "init".to_owned(), dir, replicas];
         let arguments: Vec<String> = arguments.into_iter().chain(nodes).collect();
         self.ok(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
-    /// Moves a node's folder to its host and starts it there for the first time.
-    fn start(&self, cluster: &str, node: usize) -> Host {
+    /// Copies a node's directory to its host and starts the node for the first time.
+    fn start(&self, cluster: &str, node: usize) -> HostProcess {
         let (from, to) = (format!("{cluster}/n{node}"), format!("host{node}"));
-        let copied =
-            Command::new("cp").args(["-rp", &self.at(&from), &self.at(&to)]).status().expect("cp");
+        let copied = Command::new("cp")
+            .args(["-rp", &self.path_text(&from), &self.path_text(&to)])
+            .status()
+            .expect("cp");
         assert!(copied.success());
         self.run_node(&to)
     }
 
     /// Starts the node of a host for the first time.
-    fn run_node(&self, to: &str) -> Host {
+    fn run_node(&self, to: &str) -> HostProcess {
         self.run_node_with(to, &["--first-start"])
     }
 
-    fn run_node_again(&self, to: &str) -> Host {
+    fn run_node_again(&self, to: &str) -> HostProcess {
         self.run_node_with(to, &[])
     }
 
-    fn run_node_with(&self, to: &str, options: &[&str]) -> Host {
-        let log = self.folder(&format!("{to}.log"));
+    fn run_node_with(&self, to: &str, options: &[&str]) -> HostProcess {
+        let log = self.path(&format!("{to}.log"));
         let process = Command::new(env!("CARGO_BIN_EXE_atoll"))
-            .args(["node", "run", "--config", &self.at(&format!("{to}/node.toml"))])
+            .args(["node", "run", "--config", &self.path_text(&format!("{to}/node.toml"))])
             .args(options)
             .stdin(Stdio::null())
             .stderr(File::create(&log).expect("writable"))
             .spawn()
             .expect("the program runs");
-        Host { process, log }
+        HostProcess { process, log }
     }
 
-    /// What an operator does with `scp`: whole, then moved into its place.
+    /// Copies a certificate to its host and renames it into place atomically.
     fn copy_certificate(&self, cluster: &str, node: usize) {
-        let from = self.folder(&format!("{cluster}/n{node}/node.pem"));
+        let from = self.path(&format!("{cluster}/n{node}/node.pem"));
         let (new, to) = (format!("host{node}/node.pem.new"), format!("host{node}/node.pem"));
-        fs::copy(from, self.folder(&new)).expect("ours");
-        fs::rename(self.folder(&new), self.folder(&to)).expect("ours");
+        fs::copy(from, self.path(&new)).expect("test-owned resource");
+        fs::rename(self.path(&new), self.path(&to)).expect("test-owned resource");
     }
 
-    /// What a node says of itself.
+    /// Returns the `status` object of a node.
     fn node_status(&self, profile: &str, node: usize) -> Value {
         let text = self.run(&["status", "--cluster", profile, "-o", "json"]).stdout;
         let document: Value = serde_json::from_str(&text).expect("JSON");
@@ -373,14 +382,14 @@ impl Site {
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_atoll"));
-        command.args(arguments).env("ATOLL_HOME", self.folder("home"));
+        command.args(arguments).env("ATOLL_HOME", self.path("state"));
         command.env_remove("ATOLL_CLUSTER").env_remove("ATOLL_SEEDS");
         command
     }
 
-    fn run(&self, arguments: &[&str]) -> Ran {
+    fn run(&self, arguments: &[&str]) -> CommandOutput {
         let ran = self.command(arguments).output().expect("the program runs");
-        Ran {
+        CommandOutput {
             code: ran.status.code().expect("not killed"),
             stdout: String::from_utf8_lossy(&ran.stdout).into_owned(),
             stderr: String::from_utf8_lossy(&ran.stderr).into_owned(),

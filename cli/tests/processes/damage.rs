@@ -1,14 +1,15 @@
-//! Damage to the disk of a real node, brought about by the program: what the node makes of it.
+//! Injected disk corruption on a real node.
 
 use serde_json::Value;
 
-use crate::testnet::{Testnet, until};
+use crate::testnet::{ProcessTestnet, until};
 
-/// Three records are damaged (which, the program draws: also the one that `testnet up` wrote), all of them found by whoever reads
-/// them, and none is missing: the node has them back from the others. Then its journal loses its end: it comes back as another, and again nothing is missing.
+/// Three random records are corrupted (possibly including the one that `testnet up` wrote). Reads
+/// detect them and the other nodes repair them. Then the WAL is truncated: the node returns with a
+/// new incarnation and again no data is lost.
 #[test]
-fn a_damaged_disk_is_repaired_by_the_others() {
-    let testnet = Testnet::up_with_short_timers(3, 32_100);
+fn corrupt_records_and_truncated_wal_are_repaired_from_replicas() {
+    let testnet = ProcessTestnet::up_with_short_timers(3, 32_100);
     let json = |arguments: &[&str]| -> Value {
         let all = [arguments, &["-o", "json"]].concat();
         serde_json::from_str(&testnet.ok(&all)).expect("JSON")
@@ -35,19 +36,19 @@ fn a_damaged_disk_is_repaired_by_the_others() {
         rows.find(|row| row["key"] == record["key"]).expect("it is there").clone()
     };
     for record in records {
-        assert_eq!(row(record)["damaged"], true, "nobody has read it yet: {record}");
+        assert_eq!(row(record)["damaged"], true, "the record has not been read yet: {record}");
     }
     read_all();
     for record in records {
         let key = record["key"].as_str().expect("a key");
         let line = testnet.ok(&["get", key, "--via", "n2", "--strict", "-o", "plain"]);
         let value = line.trim_end().split('\t').nth(1).expect("dot, tab, value");
-        until("the record is whole again", || {
+        until("the record is repaired", || {
             let row = row(record);
             row["damaged"] == false && row["values"][0]["text"] == value
         });
     }
-    assert!(testnet.log(2).contains("damaged"), "{}", testnet.log(2));
+    assert!(testnet.log(2).contains("corrupt"), "{}", testnet.log(2));
     testnet.until_ok(&["repair", "status"]);
 
     let cut = json(&["testnet", "fault", "add", "truncate-journal", "n2", "2000"]);
@@ -56,7 +57,8 @@ fn a_damaged_disk_is_repaired_by_the_others() {
     assert_eq!(bytes("bytes_before") - bytes("bytes_after"), 2000, "{cut}");
     testnet.ok(&["testnet", "start", "n2"]);
     assert!(testnet.log(2).contains("has lost its newest commits"), "{}", testnet.log(2));
-    let status = testnet.run(&["status", "-o", "json"]); // it is in doubt, so the exit code is that of a degraded cluster
+    // the node is recovering, so the exit code is 5
+    let status = testnet.run(&["status", "-o", "json"]);
     let status: Value = serde_json::from_str(&status.stdout).expect("JSON");
     assert_ne!(status["nodes"][1]["status"]["incarnation"], 0, "{status}");
     read_all();
@@ -68,6 +70,6 @@ fn a_damaged_disk_is_repaired_by_the_others() {
     for command in ["corrupt", "truncate-journal"] {
         let refused = testnet.run(&["testnet", "fault", "add", command, "n3"]);
         assert_eq!(refused.code, 2, "{refused:?}");
-        assert!(refused.stderr.contains("holds no data"), "{refused:?}");
+        assert!(refused.stderr.contains("no data"), "{refused:?}");
     }
 }

@@ -37,7 +37,7 @@ fn other_executables_are_found_in_path_or_reported_as_missing() {
     assert!(code == Some(0) && script.contains("-l blind"), "{script}");
 }
 
-/// Commands that only stop nodes used to fail, too, when the server was not installed.
+/// Regression test: commands that only stop nodes also failed when the server was not installed.
 #[test]
 fn only_starting_nodes_needs_the_server() {
     let built = Path::new(env!("CARGO_BIN_EXE_atoll")).parent().expect("a directory");
@@ -48,7 +48,7 @@ fn only_starting_nodes_needs_the_server() {
     }
     let testnet = |arguments: &[&str]| {
         let mut command = Command::new(installed.join("atoll"));
-        command.env_clear().env("PATH", installed).env("ATOLL_HOME", installed.join("home"));
+        command.env_clear().env("PATH", installed).env("ATOLL_HOME", installed.join("state"));
         command.arg("testnet").args(arguments).output().expect("atoll starts")
     };
 

@@ -1,18 +1,18 @@
-//! What the program says of a request before it is made, and of its steps afterwards.
+//! Tests of `atoll explain` and `--trace`.
 
 use serde_json::Value;
 
-use crate::testnet::{Testnet, until};
+use crate::testnet::{ProcessTestnet, until};
 
 fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
 }
 
-/// Explained first, then done and traced: the same owners, the promise that was announced, and steps of several nodes. With
-/// an owner killed the explanation names it.
+/// The request uses the explained owners and achieves the explained guarantee. After an owner is
+/// killed, the explanation shows it as down.
 #[test]
-fn a_request_is_explained_and_then_traced() {
-    let testnet = Testnet::up(4, 27_300);
+fn explanation_matches_the_receipt_and_trace() {
+    let testnet = ProcessTestnet::up(4, 27_300);
     let explained = json(&testnet.ok(&["explain", "k", "--strict", "-o", "json"]));
     assert_eq!(explained["schema"], "atoll.explain/v1");
     assert_eq!(explained["consistency"], "strict");
@@ -36,25 +36,25 @@ fn a_request_is_explained_and_then_traced() {
             "{line}"
         );
     }
-    assert!(put.stderr.contains("have one in common"), "{}", put.stderr);
+    assert!(put.stderr.contains("overlap with any"), "{}", put.stderr);
 
-    let got = json(&testnet.ok(&["get", "k", "--strict", "--trace", "-o", "json"]));
-    assert_eq!(got["receipt"]["promise"], explained["consistency"]);
-    let steps = got["receipt"]["trace"]["steps"].as_array().expect("it was traced");
+    let read = json(&testnet.ok(&["get", "k", "--strict", "--trace", "-o", "json"]));
+    assert_eq!(read["receipt"]["guarantee"], explained["consistency"]);
+    let steps = read["receipt"]["trace"]["steps"].as_array().expect("it was traced");
     let by = |step: &str| steps.iter().filter(|it| it["step"] == step).count();
     assert_eq!((by("arrived"), by("replied"), by("decided")), (2, 2, 1), "{steps:?}");
-    let told = testnet.run(&["get", "k", "--trace"]);
-    assert!(told.stderr.contains("steps in microseconds"), "{}", told.stderr);
+    let traced = testnet.run(&["get", "k", "--trace"]);
+    assert!(traced.stderr.contains("trace (microseconds"), "{}", traced.stderr);
     let plain = json(&testnet.ok(&["get", "k", "-v", "-o", "json"]));
-    assert!(plain["receipt"].get("trace").is_none(), "only who asks gets one");
+    assert!(plain["receipt"].get("trace").is_none(), "a trace is returned only on request");
 
     testnet.ok(&["testnet", "kill", owners[2]]);
-    let asked = ["explain", "k", "--via", owners[0], "-o", "json"];
+    let explain_args = ["explain", "k", "--via", owners[0], "-o", "json"];
     let is_down = |explained: &Value| {
         let replicas = explained["replicas"].as_array().expect("a list");
         replicas.iter().any(|it| it["node"] == owners[2] && it["state"] == "down")
     };
-    until("its silence is noticed", || is_down(&json(&testnet.ok(&asked))));
+    until("the killed owner is detected as down", || is_down(&json(&testnet.ok(&explain_args))));
     let strict = ["explain", "k", "--strict", "--via", owners[0], "-o", "json"];
     let explained = json(&testnet.ok(&strict));
     assert_eq!(explained["may_fail"]["read"], 0, "{explained}");
@@ -62,7 +62,7 @@ fn a_request_is_explained_and_then_traced() {
     assert_eq!(refused.code, 6, "{}", refused.stderr);
     let named = format!("{} is down", owners[2]);
     assert!(refused.stderr.contains(&named), "{}", refused.stderr);
-    assert!(refused.stderr.contains("nothing was stored anywhere"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("the write was not applied"), "{}", refused.stderr);
 
     let refused = testnet.run(&["explain", "k", "-r", "4"]);
     assert_eq!(refused.code, 2, "{}", refused.stderr);

@@ -1,11 +1,12 @@
-//! Acknowledgements come from the disk, proven at the system call.
+//! Verifies at the system call level that writes are fsynced before they are acknowledged.
 //!
-//! A small library, compiled here and loaded before the C library, makes fdatasync and fsync fail from the moment a file
-//! exists. A node that acknowledges without syncing would not notice; ours must refuse the write and stop.
+//! A preloaded library, compiled by the test, makes `fdatasync` and `fsync` fail once a trigger
+//! file exists. A node that acknowledged without syncing would not notice. The node must instead
+//! reject the write and stop.
 
 use std::process::Command;
 
-use crate::testnet::{Testnet, until};
+use crate::testnet::{ProcessTestnet, until};
 
 const SHIM: &str = r#"
 #define _GNU_SOURCE
@@ -27,13 +28,14 @@ int fsync(int fd) {
 }
 "#;
 
-/// Removing the sync before the acknowledgement, anywhere between the store and the system call, makes this fail.
+/// Removing the sync before the acknowledgement, anywhere between the store and the system call,
+/// makes this fail.
 #[test]
 #[cfg(target_os = "linux")]
-fn a_write_is_not_acknowledged_if_the_disk_does_not_sync() {
-    let folder = tempfile::tempdir().expect("a directory");
+fn write_is_not_acknowledged_if_fsync_fails() {
+    let dir = tempfile::tempdir().expect("a directory");
     let (source, library, trigger) =
-        (folder.path().join("shim.c"), folder.path().join("shim.so"), folder.path().join("fail"));
+        (dir.path().join("shim.c"), dir.path().join("shim.so"), dir.path().join("fail"));
     std::fs::write(&source, SHIM).expect("writable");
     let compiled = Command::new("cc")
         .args(["-shared", "-fPIC", "-O1", "-o"])
@@ -44,7 +46,7 @@ fn a_write_is_not_acknowledged_if_the_disk_does_not_sync() {
     assert!(compiled.success());
 
     let text = |path: &std::path::Path| path.to_str().expect("plain path").to_owned();
-    let testnet = Testnet::up_with(
+    let testnet = ProcessTestnet::up_with(
         1,
         23_200,
         &[("LD_PRELOAD", &text(&library)), ("ATOLL_TEST_SYNC_FAILS_IF", &text(&trigger))],
@@ -54,8 +56,8 @@ fn a_write_is_not_acknowledged_if_the_disk_does_not_sync() {
     let refused = testnet.run(&["put", "after", "lost"]);
     assert_ne!(refused.code, 0, "acknowledged without a sync: {refused:?}");
 
-    std::fs::remove_file(&trigger).expect("there");
-    until("the node stops and says why", || testnet.log(1).contains("storage failed"));
+    std::fs::remove_file(&trigger).expect("the file exists");
+    until("the node stops and logs the cause", || testnet.log(1).contains("storage failed"));
     let stopped = testnet.run(&["testnet", "status"]);
     assert_eq!(stopped.code, 5, "the node must have stopped: {stopped:?}");
     testnet.ok(&["testnet", "start", "n1"]);

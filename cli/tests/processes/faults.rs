@@ -1,4 +1,5 @@
-//! Nodes that are broken on purpose, as processes: how they end, what they say, and that the others carry on.
+//! Storage faults injected into node processes: exit codes, error messages and the availability of
+//! the other nodes.
 
 use std::{
     fs::{self, File},
@@ -7,39 +8,44 @@ use std::{
     time::{Duration, Instant},
 };
 
-use atoll_client::{Client, Level, NodeId, Options, QuorumRequest, RequestError};
+use atoll_client::{Client, ConsistencyLevel, NodeId, Options, QuorumRequest, RequestError};
 
-use crate::testnet::{Ran, Testnet};
+use crate::testnet::{CommandOutput, ProcessTestnet};
 
-/// Longer than anything here takes on a busy machine. Reached only by something that will never happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A limit far above the duration of any step, even on a busy machine.
+const WAIT_LIMIT: Duration = Duration::from_secs(60);
 
-/// The disk of n2 fails at its n-th write or fsync, some of the fifty that are tried in one thread. Each time the process
-/// ends with exit code 10 and says what failed and what to do; no write through the others fails, before, meanwhile or
-/// after; and in the end everything that was acknowledged is there.
+/// The disk of n2 fails at its n-th write or fsync, for a sample of the fifty values that the
+/// in-process test covers. Each time, the process exits with code 10 and reports the cause and the
+/// next step. No write through the other nodes fails, and every acknowledged write remains
+/// readable.
 #[tokio::test]
-async fn the_nth_write_or_fsync_ends_the_node_and_the_others_carry_on() {
-    let testnet = Testnet::up(3, 28_100);
+async fn failed_write_or_fsync_stops_the_node_without_losing_writes() {
+    let testnet = ProcessTestnet::up(3, 28_100);
     let client = testnet.client().await;
     let mut keys = Vec::new();
-    for (option, deed) in [("--fail-write", "write"), ("--fail-sync", "fsync")] {
+    for (option, operation) in [("--fail-write", "write"), ("--fail-sync", "fsync")] {
         for n in [1, 2, 3, 5, 17, 50] {
             testnet.ok(&["testnet", "stop", "n2"]);
             let n = n.to_string();
-            let mut node = Started::of(&testnet, 2, &["--allow-faults", option, &n]);
-            let began = Instant::now();
+            let mut node = ChildNode::spawn(&testnet, 2, &["--allow-faults", option, &n]);
+            let started = Instant::now();
             let code = loop {
                 if let Some(status) = node.process.try_wait().expect("our child") {
                     break status.code();
                 }
-                assert!(began.elapsed() < PATIENCE, "{option} {n}: it goes on: {}", node.said());
+                assert!(
+                    started.elapsed() < WAIT_LIMIT,
+                    "{option} {n}: the node is still running: {}",
+                    node.log_text()
+                );
                 put(&client, &mut keys).await;
             };
-            assert_eq!(code, Some(10), "{option} {n}: {}", node.said());
-            let said = node.said();
-            let last = said.lines().last().expect("it says why");
-            for words in [&format!("{deed} {n} failed")[..], "then start the node again"] {
-                assert!(last.contains(words), "{last:?} does not speak of {words}");
+            assert_eq!(code, Some(10), "{option} {n}: {}", node.log_text());
+            let output = node.log_text();
+            let last = output.lines().last().expect("the node logs the cause");
+            for fragment in [&format!("{operation} {n} failed")[..], "then restart the node"] {
+                assert!(last.contains(fragment), "{last:?} does not mention {fragment}");
             }
             put(&client, &mut keys).await;
             let newest = keys.last().expect("just written");
@@ -53,32 +59,32 @@ async fn the_nth_write_or_fsync_ends_the_node_and_the_others_carry_on() {
     client.close().await;
 }
 
-/// Writes through n1, which two of three disks must acknowledge.
+/// Writes through n1 with a quorum of two durable acknowledgements.
 async fn put(client: &Client, keys: &mut Vec<String>) {
     let key = format!("key-{}", keys.len());
     let options =
-        Options { timeout: Some(PATIENCE / 2), via: Some(NodeId(1)), ..Options::default() };
-    client.put(key.as_bytes(), key.clone(), None, &options).await.expect("two whole disks");
+        Options { timeout: Some(WAIT_LIMIT / 2), via: Some(NodeId(1)), ..Options::default() };
+    client.put(key.as_bytes(), key.clone(), None, &options).await.expect("two disks are healthy");
     keys.push(key);
 }
 
 async fn get(client: &Client, key: &str) -> Vec<String> {
-    let quorum = QuorumRequest { r: Some(Level::Count(2)), ..QuorumRequest::default() };
-    let options = Options { timeout: Some(PATIENCE / 2), quorum, ..Options::default() };
+    let quorum = QuorumRequest { r: Some(ConsistencyLevel::Count(2)), ..QuorumRequest::default() };
+    let options = Options { timeout: Some(WAIT_LIMIT / 2), quorum, ..Options::default() };
     let read = client.get(key.as_bytes(), &options).await.expect("two nodes are up");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     read.values.iter().map(|value| text(&value.bytes)).collect()
 }
 
-/// Whoever waits while the disk of his coordinator fails is answered, with what the others have done. Before, the connection
-/// broke at once, and the client could not say where its write is.
+/// Regression test: the connection used to break immediately, so the client could not report which
+/// replicas had the write.
 #[tokio::test]
-async fn requests_that_wait_for_a_failing_disk_are_answered() {
-    let testnet = Testnet::up(3, 28_200);
+async fn pending_requests_get_a_response_when_the_coordinator_disk_fails() {
+    let testnet = ProcessTestnet::up(3, 28_200);
     testnet.ok(&["testnet", "restart", "n1", "--allow-faults", "--fail-sync", "8"]);
     let client = testnet.client().await;
-    let all = QuorumRequest { w: Some(Level::Count(3)), ..QuorumRequest::default() };
-    let (timeout, via) = (Some(PATIENCE / 2), Some(NodeId(1)));
+    let all = QuorumRequest { w: Some(ConsistencyLevel::Count(3)), ..QuorumRequest::default() };
+    let (timeout, via) = (Some(WAIT_LIMIT / 2), Some(NodeId(1)));
     let options = Options { timeout, via, quorum: all, ..Options::default() };
     let mut failed = Vec::new();
     while failed.is_empty() {
@@ -93,14 +99,14 @@ async fn requests_that_wait_for_a_failing_disk_are_answered() {
     client.close().await;
 }
 
-/// Faults are never on by accident, and never silently not on.
+/// Fault injection is never enabled by accident and never silently ignored.
 #[test]
-fn faults_need_a_word_and_a_start() {
-    let testnet = Testnet::up(1, 28_300);
-    let refused = |ran: Ran, code: i32, words: &[&str]| {
+fn storage_faults_require_allow_faults_and_a_restart() {
+    let testnet = ProcessTestnet::up(1, 28_300);
+    let refused = |ran: CommandOutput, code: i32, fragments: &[&str]| {
         assert_eq!(ran.code, code, "{ran:?}");
-        for word in words {
-            assert!(ran.stderr.contains(word), "{:?} does not speak of {word}", ran.stderr);
+        for fragment in fragments {
+            assert!(ran.stderr.contains(fragment), "{:?} does not mention {fragment}", ran.stderr);
         }
     };
     let config = testnet.node_config(1);
@@ -121,34 +127,34 @@ fn faults_need_a_word_and_a_start() {
         2,
         &["n1", "restart"],
     );
-    testnet.ok(&["put", "k", "none of these has stopped it"]);
+    testnet.ok(&["put", "k", "the node is still running"]);
     refused(
         testnet.run(&[&["testnet", "restart", "n1"][..], faulty].concat()),
         10,
-        &["fsync 1 failed", "start the node again"],
+        &["fsync 1 failed", "restart the node"],
     );
-    fs::write(data(&testnet, 1).join("faults.toml"), "free_bites = 1").expect("ours");
+    fs::write(data(&testnet, 1).join("faults.toml"), "free_bites = 1")
+        .expect("test-owned resource");
     refused(
         testnet.run(&["testnet", "start", "n1", "--allow-faults"]),
         2,
         &["faults.toml", "free_bites"],
     );
-    // without the word the file says nothing, and neither does the last start
+    // without --allow-faults, both the file and the flags of the previous start are ignored
     testnet.ok(&["testnet", "start", "n1"]);
     testnet.ok(&["put", "k", "v"]);
 }
 
-/// Too little free space: n2 takes no writes and says so, everything else goes on, and it recovers by itself. If no node
-/// has room, a write is refused as what it is.
+/// The other nodes are unaffected. If all disks are full, a write is rejected as read-only.
 #[test]
-fn a_node_on_a_full_disk_is_read_only_and_recovers_by_itself() {
-    let testnet = Testnet::up(3, 28_400);
+fn node_with_full_disk_is_read_only_until_space_is_freed() {
+    let testnet = ProcessTestnet::up(3, 28_400);
     testnet.ok(&["testnet", "restart", "--all", "--allow-faults"]);
     testnet.until_healthy();
     testnet.ok(&["put", "k", "before", "-w", "3"]);
     let full = |node: u32| {
         fs::write(data(&testnet, node).join("faults.toml"), "free_bytes = 1_000_000")
-            .expect("ours");
+            .expect("test-owned resource");
     };
     let free = |node: u32| {
         fs::remove_file(data(&testnet, node).join("faults.toml")).expect("written before");
@@ -156,7 +162,7 @@ fn a_node_on_a_full_disk_is_read_only_and_recovers_by_itself() {
 
     full(2);
     let ran = testnet
-        .until_ran(&["status"], |ran| ran.stdout.contains("read-only: free space 976.6 KiB is"));
+        .until_output(&["status"], |ran| ran.stdout.contains("read-only: free space 976.6 KiB is"));
     assert_eq!(ran.code, 5, "{ran:?}");
     assert!(testnet.ok(&["get", "k", "--via", "n2", "-r", "3"]).contains("before"));
     testnet.ok(&["put", "k", "after", "--via", "n1"]);
@@ -166,30 +172,30 @@ fn a_node_on_a_full_disk_is_read_only_and_recovers_by_itself() {
 
     full(1);
     full(3);
-    testnet.until_ran(&["status"], |ran| ran.stdout.matches("read-only").count() == 3);
+    testnet.until_output(&["status"], |ran| ran.stdout.matches("read-only").count() == 3);
     let ran = testnet.run(&["put", "m", "v"]);
     assert_eq!(ran.code, 1, "{ran:?}");
     assert!(ran.stderr.contains("read-only: free space"), "{ran:?}");
 
     (1..=3).for_each(free);
-    testnet.until_ran(&["status"], |ran| ran.code == 0);
+    testnet.until_output(&["status"], |ran| ran.code == 0);
     testnet.ok(&["put", "m", "v", "-w", "3"]);
     assert!(testnet.ok(&["get", "k", "-r", "3"]).contains("after"));
 }
 
-fn data(testnet: &Testnet, node: u32) -> PathBuf {
-    testnet.folder().join(format!("n{node}/data"))
+fn data(testnet: &ProcessTestnet, node: u32) -> PathBuf {
+    testnet.dir().join(format!("n{node}/data"))
 }
 
-/// A node that is our own child, so that we hear how it ends.
-struct Started {
+/// A node that runs as a child of the test, so that its exit code can be observed.
+struct ChildNode {
     process: Child,
     log: PathBuf,
 }
 
-impl Started {
-    fn of(testnet: &Testnet, node: u32, arguments: &[&str]) -> Started {
-        let log = testnet.folder().join(format!("n{node}/log-of-test"));
+impl ChildNode {
+    fn spawn(testnet: &ProcessTestnet, node: u32, arguments: &[&str]) -> ChildNode {
+        let log = testnet.dir().join(format!("n{node}/log-of-test"));
         let process = Command::new(env!("CARGO_BIN_EXE_atoll"))
             .args(["node", "run", "--config"])
             .arg(testnet.node_config(node))
@@ -199,15 +205,15 @@ impl Started {
             .stderr(File::create(&log).expect("writable"))
             .spawn()
             .expect("the program runs");
-        Started { process, log }
+        ChildNode { process, log }
     }
 
-    fn said(&self) -> String {
+    fn log_text(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 }
 
-impl Drop for Started {
+impl Drop for ChildNode {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();

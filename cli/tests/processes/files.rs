@@ -1,18 +1,18 @@
-//! Files that are not what they should be: the program says which one, and ends with exit 2. It does not panic, does not
-//! read a hundred megabytes, and does not repeat a file of garbage to whoever has to read the error.
+//! Invalid files. The program must name the file and exit with 2, without panicking, reading 100 MB
+//! or echoing the invalid content.
 
 use std::{fs, path::Path};
 
-use crate::testnet::Testnet;
+use crate::testnet::ProcessTestnet;
 
-/// What a file may hold instead, with its name. `good` is what it held.
-fn nasties(good: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
+/// Returns named invalid contents for a file whose valid content is `good`.
+fn invalid_contents(good: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let deep = |open: &str, close: &str| {
         format!("{}{}", open.repeat(10_000), close.repeat(10_000)).into_bytes()
     };
     let mut noise: Vec<u8> =
         (0..2000u32).map(|number| (number.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
-    noise[0] = 0xff; // never a text by chance
+    noise[0] = 0xff; // never valid UTF-8
     vec![
         ("nothing", Vec::new()),
         ("a half of itself", good[..good.len() / 2].to_vec()),
@@ -33,8 +33,8 @@ fn nasties(good: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[test]
-fn damaged_files_are_refused_by_name() {
-    let testnet = Testnet::up(1, 27_100);
+fn invalid_files_are_rejected_with_their_name() {
+    let testnet = ProcessTestnet::up(1, 27_100);
     testnet.ok(&["testnet", "kill", "--all"]);
     let config = testnet.node_config(1);
     let run = ["node", "run", "--config", config.to_str().expect("plain path")];
@@ -51,32 +51,41 @@ fn damaged_files_are_refused_by_name() {
         ("user.key", &["get", "k"]),
         ("testnet.toml", &["testnet", "start", "n1"]),
     ];
-    // with its copy, a damaged identity would be repaired
-    fs::remove_file(testnet.folder().join("n1/data/identity.copy")).expect("ours");
+    // a corrupt identity would be repaired from its copy
+    fs::remove_file(testnet.dir().join("n1/data/identity.copy")).expect("test-owned resource");
     for (file, arguments) in cases {
-        let path = testnet.folder().join(file);
+        let path = testnet.dir().join(file);
         let good = fs::read(&path).expect("a file of the testnet");
-        for (what, nasty) in nasties(&good) {
-            fs::write(&path, nasty).expect("ours");
-            refused(&testnet, arguments, file, what);
+        for (description, invalid) in invalid_contents(&good) {
+            fs::write(&path, invalid).expect("test-owned resource");
+            assert_refused(&testnet, arguments, file, description);
         }
-        // a hole of a hundred megabytes: no disk, but memory if somebody reads it
-        fs::File::create(&path).and_then(|file| file.set_len(100 << 20)).expect("ours");
-        refused(&testnet, arguments, file, "100 MB");
-        fs::write(&path, good).expect("ours");
+        // a sparse 100 MB file, which uses memory only if it is read
+        fs::File::create(&path)
+            .and_then(|file| file.set_len(100 << 20))
+            .expect("test-owned resource");
+        assert_refused(&testnet, arguments, file, "100 MB");
+        fs::write(&path, good).expect("test-owned resource");
     }
     testnet.ok(&["testnet", "start", "n1"]);
     testnet.ok(&["put", "k", "v"]);
 }
 
-fn refused(testnet: &Testnet, arguments: &[&str], file: &str, what: &str) {
+fn assert_refused(testnet: &ProcessTestnet, arguments: &[&str], file: &str, description: &str) {
     let ran = testnet.run(arguments);
-    let words = ran.stderr.chars().take(300).collect::<String>();
-    assert_eq!(ran.code, 2, "{file} is {what}: {words}");
-    // the data directory is named rather than our file in it
+    let excerpt = ran.stderr.chars().take(300).collect::<String>();
+    assert_eq!(ran.code, 2, "{file} is {description}: {excerpt}");
+    // the error names the data directory rather than the file in it
     let name = Path::new(file.trim_end_matches("/identity")).file_name().expect("a name");
     let name = name.to_str().expect("plain");
-    assert!(ran.stderr.contains(name), "{file} is {what}, and the error does not name it: {words}");
-    assert!(!ran.stderr.contains("panicked"), "{file} is {what}: {words}");
-    assert!(ran.stderr.len() < 3000, "{file} is {what}: {} bytes of error", ran.stderr.len());
+    assert!(
+        ran.stderr.contains(name),
+        "{file} is {description}, and the error does not name it: {excerpt}"
+    );
+    assert!(!ran.stderr.contains("panicked"), "{file} is {description}: {excerpt}");
+    assert!(
+        ran.stderr.len() < 3000,
+        "{file} is {description}: {} bytes of error",
+        ran.stderr.len()
+    );
 }

@@ -1,4 +1,4 @@
-//! The HTTP door as a program in any language meets it: bytes on a socket, and nothing of ours between.
+//! Tests of the HTTP gateway over a raw socket, without any Atoll client code.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -10,16 +10,16 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::testnet::{Testnet, until};
+use crate::testnet::{ProcessTestnet, until};
 
-/// The door of a testnet, and the token that its owner has.
-struct Door {
+/// The address of a testnet's HTTP gateway and a token for it.
+struct HttpTestClient {
     address: String,
     token: String,
 }
 
 #[derive(Debug)]
-struct Answer {
+struct HttpResponse {
     status: u16,
     headers: Vec<(String, String)>,
     body: Vec<u8>,
@@ -29,298 +29,337 @@ type Headers<'a> = &'a [(&'a str, &'a str)];
 
 const KEYS: &str = "/v1/buckets/default/keys/";
 
-/// Bytes come back as they went in, whatever they are and whatever their key is called. A second put replaces the first, though it
-/// names no context.
+/// A second put replaces the first even without a context.
 #[test]
-fn bytes_go_in_and_out() {
-    let testnet = Testnet::shared(3);
-    let door = Door::of(testnet);
+fn arbitrary_keys_and_values_round_trip() {
+    let testnet = ProcessTestnet::shared(3);
+    let gateway = HttpTestClient::for_testnet(testnet);
     let every_byte: Vec<u8> = (0..=u8::MAX).collect();
     for key in ["a", "cart%3A7", "2026/a.jpg", "%FF%00", "?key64=Li4", "?key64=YS8uL2I"] {
         let path = format!("{KEYS}{key}");
-        door.put(&path, b"first").is(200);
-        let stored = door.put(&path, &every_byte).is(200);
+        gateway.put(&path, b"first").assert_status(200);
+        let stored = gateway.put(&path, &every_byte).assert_status(200);
         assert!(stored.json()["receipt"]["needed"] == 2, "{stored:?}");
-        let read = door.get(&path).is(200);
+        let read = gateway.get(&path).assert_status(200);
         assert_eq!(read.body, every_byte, "{key}");
         assert_eq!(read.header("content-type"), "application/octet-stream");
-        assert_eq!(read.header("atoll-promise"), "eventual");
+        assert_eq!(read.header("atoll-guarantee"), "eventual");
         assert!(read.header("server-timing").contains("desc="), "{read:?}");
 
         let tag = read.header("etag").to_owned();
-        let known = door.ask("GET", &path, &[("If-None-Match", &tag)], b"").is(304);
-        assert!(known.body.is_empty() && known.header("etag") == tag, "{known:?}");
-        let head = door.ask("HEAD", &path, &[], b"").is(200);
+        let not_modified =
+            gateway.request("GET", &path, &[("If-None-Match", &tag)], b"").assert_status(304);
+        assert!(
+            not_modified.body.is_empty() && not_modified.header("etag") == tag,
+            "{not_modified:?}"
+        );
+        let head = gateway.request("HEAD", &path, &[], b"").assert_status(200);
         assert!(head.body.is_empty() && head.header("content-length") == "256", "{head:?}");
     }
     assert_eq!(testnet.ok(&["get", "..", "--raw"]).len(), testnet.ok(&["get", "a", "--raw"]).len());
 
-    door.ask("DELETE", &format!("{KEYS}a"), &[], b"").is(200);
-    let gone = door.get(&format!("{KEYS}a")).problem(404, "no value");
-    assert!(!gone.header("atoll-context").is_empty(), "the delete can be replaced: {gone:?}");
-    door.get(&format!("{KEYS}never")).problem(404, "no value");
-    let json = door.ask("GET", &format!("{KEYS}a"), &[("Accept", "application/json")], b"").is(200);
+    gateway.request("DELETE", &format!("{KEYS}a"), &[], b"").assert_status(200);
+    let gone = gateway.get(&format!("{KEYS}a")).assert_problem(404, "no value");
+    assert!(!gone.header("atoll-context").is_empty(), "a deleted key has a context: {gone:?}");
+    gateway.get(&format!("{KEYS}never")).assert_problem(404, "no value");
+    let json = gateway
+        .request("GET", &format!("{KEYS}a"), &[("Accept", "application/json")], b"")
+        .assert_status(200);
     assert_eq!(json.json()["schema"], "atoll.get/v1");
 }
 
-/// Values that were written without knowledge of each other are all there, each with a URL; who has seen both replaces both.
 #[test]
-fn siblings_have_urls() {
-    let testnet = Testnet::shared(3);
-    let door = Door::of(testnet);
+fn siblings_have_urls_and_are_replaced_with_their_context() {
+    let testnet = ProcessTestnet::shared(3);
+    let gateway = HttpTestClient::for_testnet(testnet);
     let path = format!("{KEYS}cart");
     for value in ["apples", "pears"] {
-        door.ask("PUT", &path, &[("Atoll-Context", "none")], value.as_bytes()).is(200);
+        gateway
+            .request("PUT", &path, &[("Atoll-Context", "none")], value.as_bytes())
+            .assert_status(200);
     }
-    let both = door.get(&path).is(300);
+    let both = gateway.get(&path).assert_status(300);
     let document = both.json();
     let urls = document["values"].as_array().expect("values").iter().map(|one| &one["url"]);
     let mut values: Vec<Vec<u8>> =
-        urls.map(|url| door.get(url.as_str().expect("a URL")).is(200).body).collect();
+        urls.map(|url| gateway.get(url.as_str().expect("a URL")).assert_status(200).body).collect();
     values.sort();
     assert_eq!(values, [b"apples".to_vec(), b"pears".to_vec()]);
 
-    let seen = [("Atoll-Context", both.header("atoll-context"))];
-    door.ask("PUT", &path, &seen, b"both").is(200);
-    assert_eq!(door.get(&path).is(200).body, b"both");
-    door.get(&format!("{path}?dot=n1.0.7")).problem(404, "no value");
-    // what was seen is gone by now, and what came since stays
-    door.ask("DELETE", &path, &seen, b"").is(200);
-    assert_eq!(door.get(&path).is(200).body, b"both");
+    let context = [("Atoll-Context", both.header("atoll-context"))];
+    gateway.request("PUT", &path, &context, b"both").assert_status(200);
+    assert_eq!(gateway.get(&path).assert_status(200).body, b"both");
+    gateway.get(&format!("{path}?dot=n1.0.7")).assert_problem(404, "no value");
+    // the versions in this context are already superseded, so the newer value remains
+    gateway.request("DELETE", &path, &context, b"").assert_status(200);
+    assert_eq!(gateway.get(&path).assert_status(200).body, b"both");
 }
 
-/// Each kind of value takes its operations. What is sent twice under one number counts once, and a session sees its own writes.
+/// Also checks that each kind accepts its operations and that a session reads its own writes.
 #[test]
-fn operations_count_once() {
-    let testnet = Testnet::shared(3);
+fn retried_operations_are_applied_once() {
+    let testnet = ProcessTestnet::shared(3);
     for kind in ["counter", "set", "flag", "max", "map"] {
         testnet.create_bucket(kind, kind);
     }
-    let door = Door::of(testnet);
-    let read = |kind: &str| door.get(&format!("/v1/buckets/{kind}/keys/a")).is(200).json();
+    let gateway = HttpTestClient::for_testnet(testnet);
+    let read =
+        |kind: &str| gateway.get(&format!("/v1/buckets/{kind}/keys/a")).assert_status(200).json();
     let post = |kind: &str, headers: Headers<'_>, operation: Value| {
         let path = format!("/v1/buckets/{kind}/keys/a");
-        door.ask("POST", &path, headers, operation.to_string().as_bytes())
+        gateway.request("POST", &path, headers, operation.to_string().as_bytes())
     };
 
     let number = [("Idempotency-Key", "\"9c5b94b1-35ad-49bb-b118-8e8fc24abf80\"")];
     for _ in 0..3 {
-        post("counter", &number, json!({"increment": 5})).is(200);
+        post("counter", &number, json!({"increment": 5})).assert_status(200);
     }
     let total = json!({"increment": {"session": "1f", "sequence": 1, "total": 12}});
     for _ in 0..3 {
-        post("counter", &[], total.clone()).is(200);
+        post("counter", &[], total.clone()).assert_status(200);
     }
     assert_eq!(read("counter")["value"], 17);
 
     let prefer = [("Prefer", "wait=1, return=representation")];
-    let returned = post("set", &prefer, json!({"add": ["sea"]})).is(200);
+    let returned = post("set", &prefer, json!({"add": ["sea"]})).assert_status(200);
     assert_eq!(returned.header("preference-applied"), "return=representation");
     assert_eq!(returned.json()["after"]["added"], 1);
     assert_eq!(returned.json()["after"]["elements"][0]["text"], "sea");
     let counted = testnet.ok(&["counter", "incr", "b", "4", "--bucket", "counter", "-o", "table"]);
     assert!(counted.ends_with(": now 4\n"), "{counted}");
 
-    post("set", &[], json!({"add": ["sea", "sun"]})).is(200);
-    post("set", &[], json!({"remove": ["sea"]})).is(200);
+    post("set", &[], json!({"add": ["sea", "sun"]})).assert_status(200);
+    post("set", &[], json!({"remove": ["sea"]})).assert_status(200);
     assert!(read("set").to_string().contains("sun") && !read("set").to_string().contains("sea"));
-    post("flag", &[], json!({"enable": true})).is(200);
-    post("max", &[], json!({"raise": 9})).is(200);
+    post("flag", &[], json!({"enable": true})).assert_status(200);
+    post("max", &[], json!({"raise": 9})).assert_status(200);
     let visits = json!({"update": [{"field": "visits", "kind": "counter", "increment": 1}]});
-    post("map", &[], visits).is(200);
+    post("map", &[], visits).assert_status(200);
     assert!(read("map").to_string().contains("visits"));
 
-    post("counter", &[], json!({"add": ["sea"]})).problem(409, "wrong kind");
-    post("counter", &[], json!({"incr": 1})).problem(400, "bad request");
+    post("counter", &[], json!({"add": ["sea"]})).assert_problem(409, "wrong kind");
+    post("counter", &[], json!({"incr": 1})).assert_problem(400, "bad request");
     post("counter", &[("Idempotency-Key", "monday")], json!({"increment": 1}))
-        .problem(400, "bad request");
+        .assert_problem(400, "bad request");
 
     let path = format!("{KEYS}session?r=1&w=1");
     let mut session = "new".to_owned();
     for value in ["1", "2", "3"] {
-        let wrote =
-            door.ask("PUT", &path, &[("Atoll-Session", &session)], value.as_bytes()).is(200);
-        wrote.header("atoll-session").clone_into(&mut session);
-        let read = door.ask("GET", &path, &[("Atoll-Session", &session)], b"").is(200);
+        let written = gateway
+            .request("PUT", &path, &[("Atoll-Session", &session)], value.as_bytes())
+            .assert_status(200);
+        written.header("atoll-session").clone_into(&mut session);
+        let read =
+            gateway.request("GET", &path, &[("Atoll-Session", &session)], b"").assert_status(200);
         assert_eq!(read.body, value.as_bytes());
         read.header("atoll-session").clone_into(&mut session);
     }
-    door.ask("GET", &path, &[("Atoll-Session", "x")], b"").problem(400, "bad request");
+    gateway
+        .request("GET", &path, &[("Atoll-Session", "x")], b"")
+        .assert_problem(400, "bad request");
 }
 
-/// In a strong bucket a condition holds; in any other one it is refused. A transaction does all or nothing, and whoever watches hears of it.
 #[test]
-fn strong_keys_have_conditions() {
-    let testnet = Testnet::shared(3);
-    testnet.create_bucket("seats", "strong");
-    let door = Door::of(testnet);
-    let path = "/v1/buckets/seats/keys/12A";
+fn strong_keys_support_conditions_transactions_and_watches() {
+    let testnet = ProcessTestnet::shared(3);
+    testnet.create_bucket("rooms", "strong");
+    let gateway = HttpTestClient::for_testnet(testnet);
+    let path = "/v1/buckets/rooms/keys/12A";
     let absent = [("If-None-Match", "*")];
-    let first = door.ask("PUT", path, &absent, b"ann").is(200);
+    let first = gateway.request("PUT", path, &absent, b"ann").assert_status(200);
     let tag = first.header("etag").to_owned();
-    let late = door.ask("PUT", path, &absent, b"bob").problem(412, "condition not met");
-    assert_eq!(late.header("etag"), tag, "what there is instead");
-    assert_eq!(door.get(path).is(200).header("etag"), tag);
-    door.ask("PUT", path, &[("If-Match", &tag)], b"eve").is(200);
-    door.ask("DELETE", path, &[("If-Match", &tag)], b"").problem(412, "condition not met");
-    assert_eq!(door.get(path).is(200).body, b"eve");
+    let late =
+        gateway.request("PUT", path, &absent, b"bob").assert_problem(412, "condition not met");
+    assert_eq!(late.header("etag"), tag, "the error carries the current ETag");
+    assert_eq!(gateway.get(path).assert_status(200).header("etag"), tag);
+    gateway.request("PUT", path, &[("If-Match", &tag)], b"eve").assert_status(200);
+    gateway
+        .request("DELETE", path, &[("If-Match", &tag)], b"")
+        .assert_problem(412, "condition not met");
+    assert_eq!(gateway.get(path).assert_status(200).body, b"eve");
     for condition in [absent[0], ("If-Match", &tag), ("If-Unmodified-Since", "now")] {
-        let elsewhere = door.ask("PUT", &format!("{KEYS}a"), &[condition], b"x");
-        elsewhere.problem(409, "no compare-and-set");
+        let elsewhere = gateway.request("PUT", &format!("{KEYS}a"), &[condition], b"x");
+        elsewhere.assert_problem(409, "no compare-and-set");
     }
 
-    let mut events = door.events("/v1/buckets/seats/watch/ann");
-    assert_eq!(events()["deleted"], true, "what there is comes first, and there is nothing");
+    let mut events = gateway.events("/v1/buckets/rooms/watch/ann");
+    assert_eq!(
+        events()["deleted"],
+        true,
+        "the first event is the current state, which has no value"
+    );
     let transact = |changes: Value| {
         let changes = json!({"changes": changes}).to_string();
-        door.ask("POST", "/v1/buckets/seats/tx", &[], changes.as_bytes())
+        gateway.request("POST", "/v1/buckets/rooms/tx", &[], changes.as_bytes())
     };
     let both = json!([{"key": "ann", "increment": 30}, {"key": "ben", "increment": 70}]);
-    transact(both).is(200);
-    let seen = events();
-    assert!(seen["schema"] == "atoll.watch/v1" && seen["text"] == "30", "{seen}");
+    transact(both).assert_status(200);
+    let event = events();
+    assert!(event["schema"] == "atoll.watch/v1" && event["text"] == "30", "{event}");
     let too_much = json!([{"key": "ann", "increment": -40, "if-at-least": 40}, {"key": "ben", "increment": 40}]);
-    transact(too_much).problem(412, "condition not met");
-    assert_eq!(door.get("/v1/buckets/seats/keys/ben").is(200).body, b"70");
-    transact(json!([{"key": "ann"}])).problem(400, "bad request");
-    door.get("/v1/buckets/default/watch/a").problem(409, "wrong kind");
+    transact(too_much).assert_problem(412, "condition not met");
+    assert_eq!(gateway.get("/v1/buckets/rooms/keys/ben").assert_status(200).body, b"70");
+    transact(json!([{"key": "ann"}])).assert_problem(400, "bad request");
+    gateway.get("/v1/buckets/default/watch/a").assert_problem(409, "wrong kind");
 }
 
-/// A stream looked at its token with each heartbeat only, and told new values for 15 s after the token was revoked.
+/// Regression test: the token was checked only at each heartbeat, so values were sent for 15 s
+/// after its revocation.
 #[test]
-fn a_revoked_token_hears_no_more_events() {
-    let testnet = Testnet::up(1, 17_110);
-    testnet.create_bucket("seats", "strong");
-    let door = Door::of(&testnet);
-    let reader = door.reader(&testnet, "reader");
-    let mut stream = reader.send("GET", "/v1/buckets/seats/watch/a", &[], b"");
+fn revoked_token_receives_no_further_events() {
+    let testnet = ProcessTestnet::up(1, 17_110);
+    testnet.create_bucket("rooms", "strong");
+    let gateway = HttpTestClient::for_testnet(&testnet);
+    let reader = gateway.reader(&testnet, "reader");
+    let mut stream = reader.send("GET", "/v1/buckets/rooms/watch/a", &[], b"");
     let mut status = [0; 12];
     stream.read_exact(&mut status).expect("an answer");
     assert_eq!(&status, b"HTTP/1.1 200");
     testnet.ok(&["serve", "token", "revoke", "reader"]);
-    until("the token is good no longer", || reader.get("/v1/ring").status == 401);
-    door.put("/v1/buckets/seats/keys/a", b"secret").is(200);
-    let heard = std::io::read_to_string(stream).expect("the stream ends");
-    assert!(!heard.contains("secret"), "{heard}");
+    until("the token is rejected", || reader.get("/v1/ring").status == 401);
+    gateway.put("/v1/buckets/rooms/keys/a", b"secret").assert_status(200);
+    let received = std::io::read_to_string(stream).expect("the stream ends");
+    assert!(!received.contains("secret"), "{received}");
 }
 
-/// They were answered with 200 and a stream of problems that never ended.
+/// Regression test: these requests returned 200 and an endless stream of errors.
 #[test]
-fn keys_that_cannot_be_are_not_watched() {
-    let testnet = Testnet::shared(1);
-    testnet.create_bucket("seats", "strong");
-    let door = Door::of(testnet);
+fn watch_rejects_empty_and_oversized_keys() {
+    let testnet = ProcessTestnet::shared(1);
+    testnet.create_bucket("rooms", "strong");
+    let gateway = HttpTestClient::for_testnet(testnet);
     for key in [String::new(), "a".repeat(5000)] {
-        door.ask("HEAD", &format!("/v1/buckets/seats/watch/{key}"), &[], b"").is(400);
+        gateway
+            .request("HEAD", &format!("/v1/buckets/rooms/watch/{key}"), &[], b"")
+            .assert_status(400);
     }
 }
 
-/// Answers without an `ETag` told caches to keep them and to revalidate, which they cannot.
+/// Regression test: responses without an `ETag` allowed caching with revalidation, which is
+/// impossible without one.
 #[test]
-fn only_what_has_a_tag_is_cached() {
-    let testnet = Testnet::shared(1);
-    let door = Door::of(testnet);
-    door.put(&format!("{KEYS}cached"), b"x").is(200);
-    assert_eq!(door.get(&format!("{KEYS}cached")).header("cache-control"), "no-cache");
-    assert_eq!(door.get("/v1/status").header("cache-control"), "no-store");
+fn only_responses_with_an_etag_are_cacheable() {
+    let testnet = ProcessTestnet::shared(1);
+    let gateway = HttpTestClient::for_testnet(testnet);
+    gateway.put(&format!("{KEYS}cached"), b"x").assert_status(200);
+    assert_eq!(gateway.get(&format!("{KEYS}cached")).header("cache-control"), "no-cache");
+    assert_eq!(gateway.get("/v1/status").header("cache-control"), "no-store");
 }
 
-/// After a restart, keys that had been changed more than 64 times refused every numbered transaction and `counter incr`, for ever: neither could say
-/// that it was younger than what the key had forgotten.
+/// Regression test: after a restart, keys with more than 64 changes permanently rejected
+/// transactions and `counter incr` with an operation ID, because neither could prove that it was
+/// newer than the evicted operation history.
 #[test]
-fn old_keys_take_numbered_changes() {
-    let testnet = Testnet::up(1, 17_140);
+fn operation_with_a_context_is_accepted_after_history_eviction() {
+    let testnet = ProcessTestnet::up(1, 17_140);
     testnet.create_bucket("bank", "strong");
-    let door = Door::of(&testnet);
+    let gateway = HttpTestClient::for_testnet(&testnet);
     let transact = |number: &str, changes: &Value| {
         let body = json!({"changes": changes}).to_string();
-        door.ask("POST", "/v1/buckets/bank/tx", &[("Idempotency-Key", number)], body.as_bytes())
+        gateway.request(
+            "POST",
+            "/v1/buckets/bank/tx",
+            &[("Idempotency-Key", number)],
+            body.as_bytes(),
+        )
     };
-    let read = |key: &str| door.get(&format!("/v1/buckets/bank/keys/{key}"));
+    let read = |key: &str| gateway.get(&format!("/v1/buckets/bank/keys/{key}"));
     let mut both = json!([{"key": "ann", "increment": 1}, {"key": "ben", "increment": 1}]);
     for _ in 0..70 {
-        transact("", &both).is(200);
+        transact("", &both).assert_status(200);
     }
     testnet.ok(&["testnet", "restart", "n1"]);
-    until("the door reaches the node", || read("ann").status == 200);
-    transact("1", &both).problem(409, "outcome forgotten");
+    until("the gateway reaches the node", || read("ann").status == 200);
+    transact("1", &both).assert_problem(409, "outcome forgotten");
 
     let context = read("ann").header("atoll-context").to_owned();
     both[0]["context"] = json!(context);
     both[1]["context"] = json!(read("ben").header("atoll-context"));
     let count = ["counter", "incr", "ann", "--bucket", "bank", "--timeout", "10s"];
     for _ in 0..2 {
-        transact("2", &both).is(200);
+        transact("2", &both).assert_status(200);
         testnet.ok(&[&count[..], &["--operation", "3", "--context", &context]].concat());
     }
     assert_eq!([read("ann").body, read("ben").body], [b"72", b"71"]);
 }
 
-/// A read could not show a token over HTTP; and token 0 passed every fence, there and on the command line.
+/// Regression test: reads could not carry a fencing token over HTTP, and token 0 bypassed fencing
+/// in both the gateway and the CLI.
 #[test]
-fn no_older_token_passes_a_fence() {
-    let testnet = Testnet::shared(1);
+fn older_and_zero_fencing_tokens_are_rejected() {
+    let testnet = ProcessTestnet::shared(1);
     testnet.create_bucket("wiki", "strong");
-    let door = Door::of(testnet);
+    let gateway = HttpTestClient::for_testnet(testnet);
     let with = |token: u64| format!("/v1/buckets/wiki/keys/page?token={token}");
-    door.get(&with(5)).problem(404, "no value");
-    door.put(&with(4), b"x").problem(409, "token too old");
-    door.put(&with(0), b"x").problem(400, "bad request");
-    assert_eq!(testnet.run(&["put", "page", "x", "--bucket", "wiki", "--token", "0"]).code, 2);
-    door.reader(testnet, "fence-reader").get(&with(9)).problem(403, "not permitted");
-    door.put(&with(5), b"x").is(200);
+    gateway.get(&with(5)).assert_problem(404, "no value");
+    gateway.put(&with(4), b"x").assert_problem(409, "token too old");
+    gateway.put(&with(0), b"x").assert_problem(400, "bad request");
+    assert_eq!(
+        testnet.run(&["put", "page", "x", "--bucket", "wiki", "--fencing-token", "0"]).code,
+        2
+    );
+    gateway.reader(testnet, "fence-reader").get(&with(9)).assert_problem(403, "not permitted");
+    gateway.put(&with(5), b"x").assert_status(200);
 }
 
-/// A key of a batch fails alone, a batch that makes no sense changes nothing, and a reader's token changes nothing either.
+/// An invalid batch and a batch with a read-only token change nothing.
 #[test]
-fn many_keys_have_an_outcome_each() {
-    let testnet = Testnet::shared(1);
-    let door = Door::of(testnet);
-    let many = |door: &Door, batch: Value| {
-        door.ask("POST", "/v1/buckets/default/many?timeout=10s", &[], batch.to_string().as_bytes())
+fn batch_reports_an_outcome_per_key() {
+    let testnet = ProcessTestnet::shared(1);
+    let gateway = HttpTestClient::for_testnet(testnet);
+    let many = |gateway: &HttpTestClient, batch: Value| {
+        gateway.request(
+            "POST",
+            "/v1/buckets/default/many?timeout=10s",
+            &[],
+            batch.to_string().as_bytes(),
+        )
     };
     let put = |key| json!({"key": key, "put": "old"});
-    many(&door, json!({"change": [put("a"), put("b"), put("c"), put("d")]})).is(200);
+    many(&gateway, json!({"change": [put("a"), put("b"), put("c"), put("d")]})).assert_status(200);
     let change = json!([
         {"key": "a", "put": "new"},
         {"key": "b", "delete": true},
         {"key": "c", "increment": 1},
         {"key": "d", "put": "beside", "context": "none"},
     ]);
-    let done = many(&door, json!({"change": change, "get": ["a", "b", "c", "d"]})).is(200).json();
+    let done = many(&gateway, json!({"change": change, "get": ["a", "b", "c", "d"]}))
+        .assert_status(200)
+        .json();
     assert_eq!(done["changed"][2]["title"], "wrong kind", "{done}");
     let values = [0, 1, 2, 3].map(|at| done["found"][at]["values"].as_array().map(Vec::len));
     assert_eq!(values, [1, 0, 1, 2].map(Some), "{done}");
 
-    many(&door, json!({"change": [put("a"), put("a")]})).problem(400, "bad request");
-    many(&door, json!({"change": [put("a")], "get": vec!["a"; 256]})).problem(400, "bad request");
-    let reader = door.reader(testnet, "batch-reader");
-    many(&reader, json!({"change": [put("a")]})).problem(403, "not permitted");
-    let read = many(&reader, json!({"get": vec!["a"; 256]})).is(200).json();
+    many(&gateway, json!({"change": [put("a"), put("a")]})).assert_problem(400, "bad request");
+    many(&gateway, json!({"change": [put("a")], "get": vec!["a"; 256]}))
+        .assert_problem(400, "bad request");
+    let reader = gateway.reader(testnet, "batch-reader");
+    many(&reader, json!({"change": [put("a")]})).assert_problem(403, "not permitted");
+    let read = many(&reader, json!({"get": vec!["a"; 256]})).assert_status(200).json();
     assert_eq!(read["found"][255]["values"][0]["text"], "new");
 }
 
-/// A listing comes in pages, or as lines of which the last one says that it was all.
 #[test]
-fn listings_say_that_they_are_done() {
-    let testnet = Testnet::shared(1);
-    let door = Door::of(testnet);
+fn key_listing_is_paged_or_streamed_with_a_done_marker() {
+    let testnet = ProcessTestnet::shared(1);
+    let gateway = HttpTestClient::for_testnet(testnet);
     for number in 0..25 {
-        door.put(&format!("{KEYS}item-{number}"), b"v").is(200);
+        gateway.put(&format!("{KEYS}item-{number}"), b"v").assert_status(200);
     }
-    door.put(&format!("{KEYS}other"), b"v").is(200);
+    gateway.put(&format!("{KEYS}other"), b"v").assert_status(200);
     let list = "/v1/buckets/default/keys?prefix=item-";
     let mut names = Vec::new();
     let mut next = String::new();
     loop {
-        let page = door.get(&format!("{list}&limit=10{next}")).is(200).json();
+        let page = gateway.get(&format!("{list}&limit=10{next}")).assert_status(200).json();
         names.extend(page["keys"].as_array().expect("keys").iter().map(|key| key["name"].clone()));
         let Some(page) = page["next"].as_str() else { break };
         next = format!("&page={page}");
     }
     assert_eq!(names.len(), 25);
 
-    let lines = door.ask("GET", list, &[("Accept", "application/x-ndjson")], b"").is(200);
+    let lines =
+        gateway.request("GET", list, &[("Accept", "application/x-ndjson")], b"").assert_status(200);
     let lines = String::from_utf8(lines.body).expect("text");
     assert_eq!(lines.lines().count(), 26);
     assert_eq!(lines.lines().last(), Some(r#"{"done":true}"#));
@@ -331,75 +370,83 @@ fn listings_say_that_they_are_done() {
         ("/v1/status", "atoll.status/v1"),
         ("/v1/ring", "atoll.ring/v1"),
     ] {
-        assert_eq!(door.get(path).is(200).json()["schema"], schema, "{path}");
+        assert_eq!(gateway.get(path).assert_status(200).json()["schema"], schema, "{path}");
     }
 }
 
-/// Whatever is wrong with a request is a problem in JSON that says what would be right.
 #[test]
-fn what_is_wrong_is_refused() {
-    let testnet = Testnet::up(1, 17_050);
-    let door = Door::of(&testnet);
+fn invalid_requests_return_problem_documents() {
+    let testnet = ProcessTestnet::up(1, 17_050);
+    let gateway = HttpTestClient::for_testnet(&testnet);
     let path = format!("{KEYS}a");
-    let unknown = door.get(&format!("{path}?stric")).problem(400, "bad request");
-    assert!(unknown.json()["detail"].as_str().is_some_and(|why| why.contains("strict")));
-    let patched = door.ask("PATCH", &path, &[], b"").problem(405, "no such method");
+    let unknown = gateway.get(&format!("{path}?stric")).assert_problem(400, "bad request");
+    assert!(unknown.json()["detail"].as_str().is_some_and(|reason| reason.contains("strict")));
+    let patched = gateway.request("PATCH", &path, &[], b"").assert_problem(405, "no such method");
     assert_eq!(patched.header("allow"), "GET,HEAD,PUT,POST,DELETE");
-    door.get("/v2/keys").problem(404, "no such resource");
-    door.get("/v1/buckets/none/keys/a").problem(404, "unknown bucket");
-    door.put(&path, &vec![0; 3 << 20]).problem(413, "value too large");
-    door.ask("PUT", &path, &[("Content-Encoding", "gzip")], b"x").problem(415, "encoded");
+    gateway.get("/v2/keys").assert_problem(404, "no such resource");
+    gateway.get("/v1/buckets/none/keys/a").assert_problem(404, "unknown bucket");
+    gateway.put(&path, &vec![0; 3 << 20]).assert_problem(413, "value too large");
+    gateway
+        .request("PUT", &path, &[("Content-Encoding", "gzip")], b"x")
+        .assert_problem(415, "unsupported encoding");
 
-    // a page of a stranger in a browser on this machine
-    door.ask("GET", &path, &[("Host", "evil.example")], b"").problem(403, "foreign host");
-    door.get("http://evil.example/livez").problem(403, "foreign host");
+    // a third-party page in a local browser
+    gateway
+        .request("GET", &path, &[("Host", "evil.example")], b"")
+        .assert_problem(403, "foreign host");
+    gateway.get("http://evil.example/livez").assert_problem(403, "foreign host");
     let origin = [("Origin", "http://evil.example")];
-    door.ask("GET", &path, &origin, b"").problem(403, "foreign origin");
+    gateway.request("GET", &path, &origin, b"").assert_problem(403, "foreign origin");
 
-    let anonymous = door.ask("GET", &path, &[("Authorization", "")], b"").problem(401, "no token");
+    let anonymous = gateway
+        .request("GET", &path, &[("Authorization", "")], b"")
+        .assert_problem(401, "no token");
     assert!(anonymous.header("www-authenticate").starts_with("Bearer"));
     let create = |arguments: &[&str]| {
         let token = testnet.ok(&[&["serve", "token", "create"], arguments].concat());
-        Door { address: door.address.clone(), token: token.trim().to_owned() }
+        HttpTestClient { address: gateway.address.clone(), token: token.trim().to_owned() }
     };
-    let reader = create(&["reader", "--may", "read"]);
-    until("the door knows the new token", || reader.get("/v1/ring").status == 200);
-    reader.get(&path).problem(404, "no value");
-    reader.put(&path, b"x").problem(403, "not permitted");
+    let reader = create(&["reader", "--allow", "read"]);
+    until("the gateway knows the new token", || reader.get("/v1/ring").status == 200);
+    reader.get(&path).assert_problem(404, "no value");
+    reader.put(&path, b"x").assert_problem(403, "not permitted");
     let shop = create(&["shop", "--buckets", "carts,shop-*"]);
-    until("the door knows the new token", || shop.get("/v1/ring").status == 200);
-    shop.get(&path).problem(403, "not permitted");
+    until("the gateway knows the new token", || shop.get("/v1/ring").status == 200);
+    shop.get(&path).assert_problem(403, "not permitted");
     testnet.ok(&["serve", "token", "revoke", "reader"]);
-    until("the token is good no longer", || reader.get(&path).status == 401);
+    until("the token is rejected", || reader.get(&path).status == 401);
 
     for path in ["/livez", "/readyz"] {
-        door.ask("GET", path, &[("Authorization", "")], b"").is(200);
+        gateway.request("GET", path, &[("Authorization", "")], b"").assert_status(200);
     }
-    let metrics = String::from_utf8(door.get("/metrics").is(200).body).expect("text");
+    let metrics = String::from_utf8(gateway.get("/metrics").assert_status(200).body).expect("text");
     assert!(metrics.contains("atoll_up{node=\"n1\"} 1"), "{metrics}");
 }
 
-/// Each path, method and option that `/openapi.json` names is there, and no other one.
 #[test]
-fn the_description_is_true() {
-    let testnet = Testnet::shared(1);
-    let door = Door::of(testnet);
-    let description = door.get("/openapi.json").is(200).json();
+fn openapi_document_matches_the_routes_and_parameters() {
+    let testnet = ProcessTestnet::shared(1);
+    let gateway = HttpTestClient::for_testnet(testnet);
+    let description = gateway.get("/openapi.json").assert_status(200).json();
     let paths = description["paths"].as_object().expect("paths");
     assert!(paths.len() > 10, "{paths:?}");
     for (template, methods) in paths {
         let path = template.replace("{bucket}", "default").replace("{key}", "a");
         let methods = methods.as_object().expect("methods");
         for method in ["GET", "PUT", "POST", "DELETE", "PATCH"] {
-            let asked = door.ask(method, &format!("{path}?nonsense"), &[], b"");
+            let response = gateway.request(method, &format!("{path}?unknown"), &[], b"");
             let Some(described) = methods.get(&method.to_lowercase()) else {
-                let allowed = asked.problem(405, "no such method").header("allow").to_lowercase();
+                let allowed =
+                    response.assert_problem(405, "no such method").header("allow").to_lowercase();
                 assert!(methods.keys().all(|method| allowed.contains(method)), "{path}: {allowed}");
                 continue;
             };
-            let refused = asked.problem(400, "bad request").json();
+            let refused = response.assert_problem(400, "bad request").json();
             let detail = refused["detail"].as_str().expect("text");
-            let taken = detail.split_once("it takes ").expect("all that there are").1;
+            let taken = detail
+                .split_once("accepted parameters: ")
+                .expect("the error lists the parameters")
+                .1;
             let taken = taken.split(", ").filter(|name| !["none", "key64"].contains(name));
             let all = described["parameters"].as_array().expect("parameters").iter();
             let in_query = all.filter(|one| one["in"] == "query" && one["name"] != "key64");
@@ -409,27 +456,28 @@ fn the_description_is_true() {
     }
 }
 
-/// Other machines reach the door by TLS only. A certificate that is renewed is shown without a restart, and its names are names of the door.
+/// A renewed certificate is served without a restart, and its names are accepted as hosts.
 #[test]
-fn others_come_by_tls() {
-    let testnet = Testnet::up(1, 17_080);
+fn non_loopback_address_requires_tls_and_certificates_are_reloaded() {
+    let testnet = ProcessTestnet::up(1, 17_080);
     let refused = testnet.run(&["serve", "--http", "0.0.0.0:0"]);
     assert!(refused.code == 2 && refused.stderr.contains("--cert FILE --key FILE"), "{refused:?}");
 
-    let [cert, key] = ["cert", "key"].map(|name| testnet.folder().join(name));
+    let [cert, key] = ["cert", "key"].map(|name| testnet.dir().join(name));
     let write = |name: &str| {
-        let made = rcgen::generate_simple_self_signed([name.to_owned()]).expect("a certificate");
-        std::fs::write(&cert, made.cert.pem()).expect("writable");
-        std::fs::write(&key, made.signing_key.serialize_pem()).expect("writable");
-        std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).expect("ours");
+        let created = rcgen::generate_simple_self_signed([name.to_owned()]).expect("a certificate");
+        std::fs::write(&cert, created.cert.pem()).expect("writable");
+        std::fs::write(&key, created.signing_key.serialize_pem()).expect("writable");
+        std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600))
+            .expect("test-owned resource");
     };
     write("shop.example");
     let [cert, key] = [&cert, &key].map(|path| path.to_str().expect("text"));
     let serve = ["serve", "--http", "127.0.0.1:0", "--cert", cert, "--key", key, "-o", "plain"];
     let mut serve = testnet.command(&serve).stdout(Stdio::piped()).spawn().expect("it runs");
     let mut url = String::new();
-    let said = BufReader::new(serve.stdout.take().expect("piped")).read_line(&mut url);
-    said.expect("the URL");
+    let output = BufReader::new(serve.stdout.take().expect("piped")).read_line(&mut url);
+    output.expect("the URL");
     let address = url.trim().strip_prefix("https://").expect("TLS").to_owned();
     let port = address.rsplit(':').next().expect("a port");
     let curl = |host: &str, path: &str| {
@@ -438,119 +486,133 @@ fn others_come_by_tls() {
         let ran = Command::new("curl").args(curl).output().expect("curl");
         String::from_utf8_lossy(&ran.stdout).into_owned()
     };
-    assert_eq!(curl("shop.example", "/livez"), "the door runs\n");
+    assert_eq!(curl("shop.example", "/livez"), "ok\n");
     assert!(curl("shop.example", "/v1/ring").contains("no token"));
     assert_eq!(curl("other.example", "/livez"), "", "it is not trusted");
-    let plain = Door { address: address.clone(), token: String::new() };
-    let mut spoken = plain.send("GET", "/livez", &[], b"");
-    let mut answer = Vec::new();
-    let _ = spoken.read_to_end(&mut answer);
-    assert!(!answer.starts_with(b"HTTP"), "{answer:?}");
+    let plain = HttpTestClient { address: address.clone(), token: String::new() };
+    let mut socket = plain.send("GET", "/livez", &[], b"");
+    let mut response = Vec::new();
+    let _ = socket.read_to_end(&mut response);
+    assert!(!response.starts_with(b"HTTP"), "{response:?}");
 
     write("other.example");
-    until("the new certificate is shown", || curl("other.example", "/livez") == "the door runs\n");
+    until("the new certificate is served", || curl("other.example", "/livez") == "ok\n");
     serve.kill().expect("it runs");
     serve.wait().expect("it has ended");
 }
 
-/// What the banner tells to type works: the variables, the file with the token that only its owner reads, curl. Two testnets have two doors; a
-/// door ends with its testnet, and one whose port is taken keeps no node from serving.
+/// The commands in the banner work, and the token file is private. Each testnet has its own
+/// gateway, which stops with it. A gateway whose port is taken does not prevent the nodes from
+/// starting.
 #[test]
-fn a_testnet_has_a_door() {
-    let testnet = Testnet::up(1, 17_200);
+fn testnet_runs_its_own_http_gateway() {
+    let testnet = ProcessTestnet::up(1, 17_200);
     testnet.ok(&["put", "a", "apples"]);
     let env = testnet.ok(&["testnet", "env"]);
     let script = format!("{env}\ncurl -sK \"$ATOLL_CURL\" $ATOLL_HTTP{KEYS}a");
     let curl = Command::new("sh").args(["-c", &script]).output().expect("a shell");
     assert_eq!(String::from_utf8_lossy(&curl.stdout), "apples", "{curl:?}");
-    let file = testnet.folder().join("http/curl");
-    let mode = std::fs::metadata(file).expect("there").permissions().mode();
+    let file = testnet.dir().join("http/curl");
+    let mode = std::fs::metadata(file).expect("the file exists").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 
-    let other = Testnet::up(1, 17_200);
-    let (one, two) = (Door::of(&testnet), Door::of(&other));
+    let other = ProcessTestnet::up(1, 17_200);
+    let (one, two) = (HttpTestClient::for_testnet(&testnet), HttpTestClient::for_testnet(&other));
     assert_ne!(one.address, two.address);
-    two.get(&format!("{KEYS}a")).problem(404, "no value");
+    two.get(&format!("{KEYS}a")).assert_problem(404, "no value");
     other.ok(&["testnet", "down"]);
     assert!(TcpStream::connect(&two.address).is_err(), "it has ended");
-    one.get(&format!("{KEYS}a")).is(200);
+    one.get(&format!("{KEYS}a")).assert_status(200);
 
     let taken = std::net::TcpListener::bind(&two.address).expect("it is free");
     let up = other.run(&["testnet", "up"]);
-    assert!(up.code == 0 && up.stderr.contains("is taken by another program"), "{up:?}");
+    assert!(up.code == 0 && up.stderr.contains("is in use by another program"), "{up:?}");
     drop(taken);
     other.ok(&["testnet", "up"]);
-    two.get(&format!("{KEYS}a")).problem(404, "no value");
+    two.get(&format!("{KEYS}a")).assert_problem(404, "no value");
 }
 
-/// A link lets a browser in once. From then on its cookie does, for pages of the door itself and for no others.
+/// The session cookie is accepted only from the gateway's own origin.
 #[test]
-fn the_console_opens_by_a_link() {
-    let testnet = Testnet::up(3, 17_090);
-    let door = Door::of(&testnet);
+fn console_link_is_exchanged_once_for_a_session_cookie() {
+    let testnet = ProcessTestnet::up(3, 17_090);
+    let gateway = HttpTestClient::for_testnet(&testnet);
     let outside = [("Authorization", "")];
-    let page = door.ask("GET", "/ui/", &outside, b"").is(200);
+    let page = gateway.request("GET", "/ui/", &outside, b"").assert_status(200);
     assert!(page.header("content-security-policy").starts_with("default-src 'self'"), "{page:?}");
-    door.ask("GET", "/ui/events", &outside, b"").problem(401, "no token");
+    gateway.request("GET", "/ui/events", &outside, b"").assert_problem(401, "no token");
 
     let link = testnet.ok(&["console", "--print"]);
-    let link = link.trim().strip_prefix(&format!("http://{}", door.address)).expect("its URL");
-    let entered = door.ask("GET", link, &outside, b"").is(303);
+    let link = link.trim().strip_prefix(&format!("http://{}", gateway.address)).expect("its URL");
+    let entered = gateway.request("GET", link, &outside, b"").assert_status(303);
     let cookie = entered.header("set-cookie");
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
-    assert_eq!(door.ask("GET", link, &outside, b"").is(303).header("set-cookie"), "");
+    assert_eq!(
+        gateway.request("GET", link, &outside, b"").assert_status(303).header("set-cookie"),
+        ""
+    );
     let cookie = cookie.split(';').next().expect("a cookie");
 
     let inside = [("Authorization", ""), ("Cookie", cookie)];
-    door.ask("PUT", &format!("{KEYS}a"), &inside, b"1").is(200);
+    gateway.request("PUT", &format!("{KEYS}a"), &inside, b"1").assert_status(200);
     let foreign = [("Authorization", ""), ("Cookie", cookie), ("Origin", "http://localhost:3000")];
-    door.ask("PUT", &format!("{KEYS}a"), &foreign, b"2").problem(403, "foreign origin");
-    let news = door.events("/ui/events")();
-    assert_eq!(news["status"]["nodes"].as_array().map(Vec::len), Some(3), "{news}");
-    assert!(news["cut"].is_null(), "these nodes may not be broken: {news}");
-    door.ask("PUT", "/ui/cut/n1", &inside, b"").problem(403, "faults not allowed");
+    gateway
+        .request("PUT", &format!("{KEYS}a"), &foreign, b"2")
+        .assert_problem(403, "foreign origin");
+    let event = gateway.events("/ui/events")();
+    assert_eq!(event["status"]["nodes"].as_array().map(Vec::len), Some(3), "{event}");
+    assert!(event["cut"].is_null(), "fault injection is disabled: {event}");
+    gateway.request("PUT", "/ui/cut/n1", &inside, b"").assert_problem(403, "faults not allowed");
 
     // Read and write quorums overlap, so no probe may be stale.
-    let measured =
-        door.ask("POST", "/ui/freshness?r=2&w=2&strict=true", &inside, b"").is(200).json();
+    let measured = gateway
+        .request("POST", "/ui/freshness?r=2&w=2&strict=true", &inside, b"")
+        .assert_status(200)
+        .json();
     let points = measured["points"].as_array().expect("a list");
     assert_eq!(points.len(), 12, "{measured}");
     assert!(points.iter().all(|point| point["stale"] == 0), "{measured}");
-    assert!(measured["title"].as_str().is_some_and(|title| title.ends_with("fresh at once")));
-    door.ask("POST", "/ui/freshness?r=9", &inside, b"").is(400);
+    assert!(measured["title"].as_str().is_some_and(|title| title.ends_with("fresh immediately")));
+    gateway.request("POST", "/ui/freshness?r=9", &inside, b"").assert_status(400);
 }
 
-impl Door {
-    fn of(testnet: &Testnet) -> Door {
+impl HttpTestClient {
+    fn for_testnet(testnet: &ProcessTestnet) -> HttpTestClient {
         let env: Value = serde_json::from_str(&testnet.ok(&["testnet", "env", "-o", "json"]))
             .expect("a document");
-        let curl = std::fs::read_to_string(env["curl"].as_str().expect("a file")).expect("there");
+        let curl = std::fs::read_to_string(env["curl"].as_str().expect("a file"))
+            .expect("the file exists");
         let token = curl.split_once("Bearer ").expect("a token").1.trim_end_matches(['"', '\n']);
         let address = env["http"].as_str().and_then(|url| url.strip_prefix("http://"));
-        let door = Door { address: address.expect("a URL").to_owned(), token: token.to_owned() };
+        let gateway =
+            HttpTestClient { address: address.expect("a URL").to_owned(), token: token.to_owned() };
         // it started before the default bucket got its timeout, and caches buckets for a minute
-        until("the door has read the buckets again", || door.get("/v1/buckets").status == 200);
-        door
+        until("the gateway has read the buckets again", || {
+            gateway.get("/v1/buckets").status == 200
+        });
+        gateway
     }
 
-    fn get(&self, path: &str) -> Answer {
-        self.ask("GET", path, &[], b"")
+    fn get(&self, path: &str) -> HttpResponse {
+        self.request("GET", path, &[], b"")
     }
 
-    /// The same door with a new token, `reader`, that may only read.
-    fn reader(&self, testnet: &Testnet, name: &str) -> Door {
-        let token = testnet.ok(&["serve", "token", "create", name, "--may", "read"]);
-        let reader = Door { address: self.address.clone(), token: token.trim().to_owned() };
-        until("the door knows the new token", || reader.get("/v1/ring").status == 200);
+    /// Returns a client with a new read-only token.
+    fn reader(&self, testnet: &ProcessTestnet, name: &str) -> HttpTestClient {
+        let token = testnet.ok(&["serve", "token", "create", name, "--allow", "read"]);
+        let reader =
+            HttpTestClient { address: self.address.clone(), token: token.trim().to_owned() };
+        until("the gateway knows the new token", || reader.get("/v1/ring").status == 200);
         reader
     }
 
-    fn put(&self, path: &str, value: &[u8]) -> Answer {
-        self.ask("PUT", path, &[], value)
+    fn put(&self, path: &str, value: &[u8]) -> HttpResponse {
+        self.request("PUT", path, &[], value)
     }
 
-    /// One request on a connection of its own. A header that is named here replaces the usual one; an empty one is left out.
-    fn ask(&self, method: &str, path: &str, headers: Headers<'_>, body: &[u8]) -> Answer {
+    /// Sends one request on a new connection. `headers` override the default headers, and an empty
+    /// value omits the header.
+    fn request(&self, method: &str, path: &str, headers: Headers<'_>, body: &[u8]) -> HttpResponse {
         let mut socket = self.send(method, path, headers, body);
         let mut bytes = Vec::new();
         socket.read_to_end(&mut bytes).expect("an answer");
@@ -559,44 +621,44 @@ impl Door {
         let mut lines = head.lines();
         let status = lines.next().and_then(|line| line.split(' ').nth(1)).expect("a status");
         let headers = lines.filter_map(|line| line.split_once(": "));
-        let mut answer = Answer {
+        let mut response = HttpResponse {
             status: status.parse().expect("a number"),
             headers: headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             body: bytes[end + 4..].to_vec(),
         };
-        if answer.header("transfer-encoding") == "chunked" {
-            answer.body = unchunked(&answer.body);
+        if response.header("transfer-encoding") == "chunked" {
+            response.body = unchunked(&response.body);
         }
-        assert_eq!(answer.header("x-content-type-options"), "nosniff", "{method} {path}");
-        answer
+        assert_eq!(response.header("x-content-type-options"), "nosniff", "{method} {path}");
+        response
     }
 
     fn send(&self, method: &str, path: &str, headers: Headers<'_>, body: &[u8]) -> TcpStream {
         let (token, length) = (format!("Bearer {}", self.token), body.len().to_string());
-        let usual = [
+        let defaults = [
             ("Host", self.address.as_str()),
             ("Authorization", &token),
             ("Content-Length", &length),
             ("Connection", "close"),
         ];
-        let is_named = |name: &str| headers.iter().any(|(named, _)| *named == name);
-        let usual = usual.iter().filter(|(name, _)| !is_named(name));
+        let is_overridden = |name: &str| headers.iter().any(|(named, _)| *named == name);
+        let defaults = defaults.iter().filter(|(name, _)| !is_overridden(name));
         let mut head = format!("{method} {path} HTTP/1.1\r\n");
-        for (name, value) in usual.chain(headers).filter(|(_, value)| !value.is_empty()) {
+        for (name, value) in defaults.chain(headers).filter(|(_, value)| !value.is_empty()) {
             head += &format!("{name}: {value}\r\n");
         }
-        let mut socket = TcpStream::connect(&self.address).expect("the door listens");
+        let mut socket = TcpStream::connect(&self.address).expect("the gateway listens");
         socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a socket");
         socket.write_all(format!("{head}\r\n").as_bytes()).expect("it reads");
         socket.write_all(body).expect("it reads");
         socket
     }
 
-    /// Follows a stream of events: what it gives is the next one.
+    /// Opens an event stream and returns a function that reads the next event.
     fn events(&self, path: &str) -> impl FnMut() -> Value {
         let mut lines = BufReader::new(self.send("GET", path, &[], b"")).lines();
         move || loop {
-            let line = lines.next().expect("it goes on").expect("text");
+            let line = lines.next().expect("the stream is open").expect("text");
             if let Some(data) = line.strip_prefix("data: ") {
                 return serde_json::from_str(data).expect("a document");
             }
@@ -604,7 +666,7 @@ impl Door {
     }
 }
 
-impl Answer {
+impl HttpResponse {
     fn header(&self, name: &str) -> &str {
         let found = self.headers.iter().find(|(other, _)| other == name);
         found.map_or("", |(_, value)| value)
@@ -615,35 +677,35 @@ impl Answer {
     }
 
     #[track_caller]
-    fn is(self, status: u16) -> Answer {
+    fn assert_status(self, status: u16) -> HttpResponse {
         let text = String::from_utf8_lossy(&self.body);
         assert_eq!(self.status, status, "{:?}\n{text}", self.headers);
         self
     }
 
-    /// It is an error of this kind, as RFC 9457 writes one.
+    /// Asserts that the response is an RFC 9457 problem with this status and title.
     #[track_caller]
-    fn problem(self, status: u16, title: &str) -> Answer {
-        let answer = self.is(status);
-        let problem = answer.json();
-        assert_eq!(answer.header("content-type"), "application/problem+json");
-        assert_eq!((&problem["title"], &problem["status"]), (&json!(title), &json!(status)));
-        assert!(problem["type"].is_string() && problem["detail"].is_string(), "{problem}");
-        answer
+    fn assert_problem(self, status: u16, title: &str) -> HttpResponse {
+        let response = self.assert_status(status);
+        let document = response.json();
+        assert_eq!(response.header("content-type"), "application/problem+json");
+        assert_eq!((&document["title"], &document["status"]), (&json!(title), &json!(status)));
+        assert!(document["type"].is_string() && document["detail"].is_string(), "{document}");
+        response
     }
 }
 
-/// A body that came in pieces, each with its length before it.
+/// Decodes a body with chunked transfer encoding.
 fn unchunked(mut rest: &[u8]) -> Vec<u8> {
-    let mut whole = Vec::new();
+    let mut body = Vec::new();
     loop {
         let end = rest.windows(2).position(|two| two == b"\r\n").expect("a length");
         let length = std::str::from_utf8(&rest[..end]).expect("text");
         let length = usize::from_str_radix(length, 16).expect("a number");
         if length == 0 {
-            return whole;
+            return body;
         }
-        whole.extend(&rest[end + 2..end + 2 + length]);
+        body.extend(&rest[end + 2..end + 2 + length]);
         rest = &rest[end + 2 + length + 2..];
     }
 }

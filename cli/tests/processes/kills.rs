@@ -1,12 +1,12 @@
-//! The issue of keeping promises: SIGKILL, one owner at a time, and every acknowledged write read back.
+//! Kills one owner at a time with SIGKILL and reads back every acknowledged write.
 
-use atoll_client::{Level, Options, QuorumRequest};
+use atoll_client::{ConsistencyLevel, Options, QuorumRequest};
 
-use crate::testnet::Testnet;
+use crate::testnet::ProcessTestnet;
 
 #[tokio::test]
 async fn two_hundred_acknowledged_writes_survive_kills() {
-    let testnet = Testnet::up(5, 23_000);
+    let testnet = ProcessTestnet::up(5, 23_000);
     let client = testnet.client().await;
     let options =
         Options { timeout: Some(std::time::Duration::from_secs(5)), ..Options::default() };
@@ -19,13 +19,13 @@ async fn two_hundred_acknowledged_writes_survive_kills() {
             testnet.ok(&["testnet", "start", &format!("n{}", number / 40 + 1)]);
         }
         let key = format!("key-{number}");
-        // a put may meet the moment of the kill; what counts is what was acknowledged
+        // a put may coincide with the kill; only acknowledged writes are checked
         if client.put(key.as_bytes(), number.to_string(), None, &options).await.is_ok() {
             acknowledged.push(number);
         }
     }
     assert!(acknowledged.len() >= 190, "only {} of 200 were acknowledged", acknowledged.len());
-    let two = QuorumRequest { r: Some(Level::Count(2)), ..QuorumRequest::default() };
+    let two = QuorumRequest { r: Some(ConsistencyLevel::Count(2)), ..QuorumRequest::default() };
     let two = Options { quorum: two, ..options };
     for number in acknowledged {
         let key = format!("key-{number}");

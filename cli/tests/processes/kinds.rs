@@ -1,5 +1,5 @@
-//! Values that merge, and sessions, on real processes: nodes that are paused in turn, requests that time out and are repeated
-//! elsewhere.
+//! CRDTs and sessions on real processes, with paused nodes and requests that time out and are
+//! retried.
 
 use std::{
     path::Path,
@@ -8,46 +8,47 @@ use std::{
 };
 
 use atoll_client::{
-    Client, Kind, Level, NodeId, Operation, Options, QuorumRequest, Reading, RequestError, Session,
+    Client, ConsistencyLevel, Kind, NodeId, Operation, Options, QuorumRequest, ReadValue,
+    RequestError, Session,
 };
 use futures_util::future::join_all;
 
-use crate::testnet::{TIMEOUT, Testnet};
+use crate::testnet::{ProcessTestnet, TIMEOUT};
 
 fn in_bucket(name: &str) -> Options {
     let timeout = Duration::from_secs(10);
     Options { bucket: Some(name.into()), timeout: Some(timeout), ..Options::default() }
 }
 
-/// A thousand increments by eight clients count a thousand. A tenth of the requests are given a time that nothing can be done
-/// in, so nobody knows what became of them, and one node after the other is paused. Whatever ended unsure is made certain by
-/// the same session's next increment, and the last ones by one of zero.
+/// Eight clients send 1,000 increments while the nodes are paused one at a time. A tenth of the
+/// requests have an impossibly short timeout, so their outcome is unknown. The session's next
+/// increment resolves each of those, and a final increment of zero resolves the last ones.
 #[tokio::test]
-async fn a_thousand_increments_count_a_thousand() {
-    let testnet = Testnet::up(3, 25_100);
+async fn increments_count_exactly_once_despite_timeouts_and_pauses() {
+    let testnet = ProcessTestnet::up(3, 25_100);
     testnet.create_bucket("visits", "counter");
     let (clients, each) = (8, 125);
     let done = AtomicBool::new(false);
     let counting = join_all((0..clients).map(|_| async {
         let client = testnet.client().await;
         let mut session = client.session();
-        let mut unsure = 0u32;
+        let mut unknown_outcomes = 0u32;
         for number in 0..each {
             let time = if number % 10 == 9 { 1 } else { 10_000 };
             let options =
                 Options { timeout: Some(Duration::from_millis(time)), ..in_bucket("visits") };
-            match session.increment(b"home", 1, &options).await {
+            match session.increment(b"index", 1, &options).await {
                 Ok(_) => {}
-                // what was certainly not applied was not counted
-                Err(error) if error.effect() == atoll_client::Effect::NotApplied => {
+                // an increment that was definitely not applied must be repeated
+                Err(error) if error.effect() == atoll_client::WriteEffect::NotApplied => {
                     count(&mut session, 1).await;
                 }
-                Err(_) => unsure += 1,
+                Err(_) => unknown_outcomes += 1,
             }
         }
         count(&mut session, 0).await;
         client.close().await;
-        unsure
+        unknown_outcomes
     }));
     let pausing = async {
         for node in ["n1", "n2", "n3"].into_iter().cycle() {
@@ -55,42 +56,44 @@ async fn a_thousand_increments_count_a_thousand() {
                 break;
             }
             testnet.ok(&["testnet", "pause", node]);
-            tokio::time::sleep(Duration::from_millis(200)).await; // as long as a node is away, and no longer
+            tokio::time::sleep(Duration::from_millis(200)).await; // the duration of the pause
             testnet.ok(&["testnet", "resume", node]);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
     let counted = async {
-        let unsure = counting.await;
+        let unknown_outcomes = counting.await;
         done.store(true, Ordering::Relaxed);
-        unsure
+        unknown_outcomes
     };
-    let (unsure, ()) = tokio::join!(counted, pausing);
-    assert!(unsure.iter().sum::<u32>() > 0, "no request ended unsure, so nothing was shown");
+    let (unknown_outcomes, ()) = tokio::join!(counted, pausing);
+    assert!(
+        unknown_outcomes.iter().sum::<u32>() > 0,
+        "no request had an unknown outcome, so the test proves nothing"
+    );
 
     let client = testnet.client().await;
-    let all = QuorumRequest { r: Some(Level::All), ..QuorumRequest::default() };
-    let read = client.read(b"home", &Options { quorum: all, ..in_bucket("visits") }).await;
-    assert_eq!(read.expect("all are up").reading, Reading::Counter(1000));
+    let all = QuorumRequest { r: Some(ConsistencyLevel::All), ..QuorumRequest::default() };
+    let read = client.read(b"index", &Options { quorum: all, ..in_bucket("visits") }).await;
+    assert_eq!(read.expect("all are up").reading, ReadValue::Counter(1000));
     client.close().await;
 }
 
-/// Counts until that is certain.
+/// Increments until the outcome is certain.
 async fn count(session: &mut Session<'_>, by: i64) {
-    while let Err(error) = session.increment(b"home", by, &in_bucket("visits")).await {
+    while let Err(error) = session.increment(b"index", by, &in_bucket("visits")).await {
         assert!(!matches!(error, RequestError::Session(_)), "{error}");
-        assert!(by == 0 || error.effect() == atoll_client::Effect::NotApplied, "{error}");
+        assert!(by == 0 || error.effect() == atoll_client::WriteEffect::NotApplied, "{error}");
     }
 }
 
-/// At R = 1 and W = 1, with one owner paused after the other, a session never reads backwards: not before what it wrote, and
-/// not before what it has read.
+/// Uses R = 1 and W = 1 while the owners are paused one at a time.
 #[tokio::test]
-async fn a_session_never_reads_backwards() {
-    let testnet = Testnet::up(3, 25_200);
+async fn session_provides_read_your_writes_and_monotonic_reads() {
+    let testnet = ProcessTestnet::up(3, 25_200);
     testnet.create_bucket("tags", "set");
     let client = testnet.client().await;
-    let one = Some(Level::Count(1));
+    let one = Some(ConsistencyLevel::Count(1));
     let one = QuorumRequest { r: one, w: one, ..QuorumRequest::default() };
     let options = Options { quorum: one, ..in_bucket("tags") };
     let mut session = client.session();
@@ -106,7 +109,7 @@ async fn a_session_never_reads_backwards() {
         testnet.ok(&["testnet", "resume", node]);
         for _ in 0..5 {
             let read = session.read(b"photo", &options).await.expect("all are up");
-            let Reading::Set(elements) = read.reading else { panic!("a set") };
+            let ReadValue::Set(elements) = read.reading else { panic!("a set") };
             assert!(elements.contains(&element.clone().into()), "its own write, round {round}");
             assert!(elements.len() >= seen, "{} after {seen}", elements.len());
             seen = elements.len();
@@ -116,45 +119,44 @@ async fn a_session_never_reads_backwards() {
     client.close().await;
 }
 
-/// The wrong kind is named, by the node and by the program, and nothing changes.
 #[tokio::test]
-async fn the_wrong_kind_is_named() {
-    let testnet = Testnet::shared(1);
+async fn operation_on_the_wrong_kind_is_rejected() {
+    let testnet = ProcessTestnet::shared(1);
     testnet.ok(&["bucket", "create", "tags", "--kind", "set", "--n", "1", "--timeout", TIMEOUT]);
     let refused = testnet.run(&["counter", "incr", "k", "--bucket", "tags"]);
     assert_eq!(refused.code, 2, "{refused:?}");
     assert!(refused.stderr.contains("`set`"), "{refused:?}");
     testnet.ok(&["set", "add", "k", "x", "--bucket", "tags"]);
     let refused = testnet.run(&["flag", "get", "k", "--bucket", "tags"]);
-    assert_eq!(refused.code, 2, "a set is no flag: {refused:?}");
+    assert_eq!(refused.code, 2, "a set cannot be read as a flag: {refused:?}");
     assert_eq!(testnet.run(&["set", "has", "k", "y", "--bucket", "tags"]).code, 3);
     let client: Client = testnet.client().await;
     let read = client.read(b"k", &in_bucket("tags")).await.expect("it is up");
-    assert_eq!((read.reading.kind(), read.reading), (Kind::Set, Reading::Set(vec!["x".into()])));
+    assert_eq!((read.reading.kind(), read.reading), (Kind::Set, ReadValue::Set(vec!["x".into()])));
     client.close().await;
 }
 
-/// A home directory was restored from a backup, and increments were acknowledged and lost: it held how far this user had
-/// counted. The same happened in a clone of the machine. Now nothing of this machine is needed for counting: it may be set back,
-/// be used in two places at once, be missing or be read-only.
+/// Regression test: increments were lost after the client's state directory, which held its running
+/// totals, was restored from a backup or cloned. Increments now need no local state, so the
+/// directory may be rolled back, shared, missing or read-only.
 #[tokio::test]
-async fn counting_needs_nothing_of_this_machine() {
-    let testnet = Testnet::shared(3);
+async fn increments_do_not_depend_on_client_state() {
+    let testnet = ProcessTestnet::shared(3);
     testnet.create_bucket("visits", "counter");
-    let profile = testnet.folder().join("profile.toml");
+    let profile = testnet.dir().join("profile.toml");
     let profile = profile.to_str().expect("a name in UTF-8");
-    let homes = tempfile::tempdir().expect("a directory");
-    let home = |name: &str| homes.path().join(name);
-    let session = |home: &Path| home.join("mine").display().to_string();
-    let count = |home: &Path, more: &[&str]| {
-        let incr = ["counter", "incr", "home", "--bucket", "visits", "--cluster", profile];
+    let state_dirs = tempfile::tempdir().expect("a directory");
+    let state_dir = |name: &str| state_dirs.path().join(name);
+    let session = |state_dir: &Path| state_dir.join("mine").display().to_string();
+    let count = |state_dir: &Path, more: &[&str]| {
+        let incr = ["counter", "incr", "index", "--bucket", "visits", "--cluster", profile];
         let mut command = testnet.command(&[&incr, more].concat());
-        let counted = command.env("ATOLL_HOME", home).output().expect("the program runs");
+        let counted = command.env("ATOLL_HOME", state_dir).output().expect("the program runs");
         assert!(counted.status.success(), "{counted:?}");
         String::from_utf8_lossy(&counted.stderr).into_owned()
     };
     let read = || {
-        let get = ["counter", "get", "home", "--bucket", "visits", "-r", "all", "-o", "plain"];
+        let get = ["counter", "get", "index", "--bucket", "visits", "-r", "all", "-o", "plain"];
         testnet.ok(&get).trim().parse::<u32>().expect("a number")
     };
     let copy = |from: &Path, to: &Path| {
@@ -165,12 +167,12 @@ async fn counting_needs_nothing_of_this_machine() {
         }
     };
 
-    // set back, with a session of the user's own in it and without
-    let (old, backup) = (home("old"), home("backup"));
+    // roll the directory back, with and without a session file in it
+    let (old, backup) = (state_dir("old"), state_dir("backup"));
     std::fs::create_dir(&old).expect("writable");
-    let both = |home: &Path| {
-        count(home, &[]);
-        count(home, &["--session", &session(home)]);
+    let both = |state_dir: &Path| {
+        count(state_dir, &[]);
+        count(state_dir, &["--session", &session(state_dir)]);
     };
     (0..3).for_each(|_| both(&old));
     copy(&old, &backup);
@@ -179,15 +181,15 @@ async fn counting_needs_nothing_of_this_machine() {
     both(&old);
     assert_eq!(read(), 12);
 
-    // a clone, at the same time
+    // use a clone concurrently
     std::thread::scope(|scope| {
-        for home in [&old, &backup] {
-            scope.spawn(|| (0..3).for_each(|_| both(home)));
+        for state_dir in [&old, &backup] {
+            scope.spawn(|| (0..3).for_each(|_| both(state_dir)));
         }
     });
     assert_eq!(read(), 24);
 
-    // one session in several commands at the same time: they take turns
+    // concurrent commands that share a session file run one at a time
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| count(&old, &["--session", &session(&old), "--timeout", "20s"]));
@@ -195,24 +197,25 @@ async fn counting_needs_nothing_of_this_machine() {
     });
     assert_eq!(read(), 28);
 
-    // nowhere to write: nothing is said, because nothing is missing
+    // an unwritable directory causes no warning, because nothing is stored
     assert_eq!(count(Path::new("/dev/null/nowhere"), &["-o", "json"]), "");
     assert_eq!(read(), 29);
 
-    // a repetition with the number of the first counts once, and another increment with that number is refused
+    // a retry with the same operation ID counts once, and a different increment with that ID is
+    // rejected
     let numbered = ["--operation", "7e57"];
     (0..3).for_each(|_| drop(count(&old, &numbered)));
     assert_eq!(read(), 30);
-    let other = ["counter", "incr", "home", "5", "--bucket", "visits", "--operation", "7e57"];
+    let other = ["counter", "incr", "index", "5", "--bucket", "visits", "--operation", "7e57"];
     let refused = testnet.run(&other);
     assert_eq!(refused.code, 2, "{refused:?}");
-    assert!(refused.stderr.contains("one number stands for one change"), "{refused:?}");
+    assert!(refused.stderr.contains("already used for a different change"), "{refused:?}");
     assert_eq!(read(), 30);
 }
 
 #[test]
 fn siblings_are_resolved_by_keeping_or_replacing() {
-    let testnet = Testnet::up(1, 31_700);
+    let testnet = ProcessTestnet::up(1, 31_700);
     let put_blind = |value| testnet.ok(&["put", "cart", value, "--blind"]);
     put_blind("apples");
     put_blind("pears");

@@ -1,14 +1,14 @@
-//! Links between real nodes are cut and healed from the command line.
+//! Cuts and heals links between real nodes from the command line.
 
 use serde_json::Value;
 
-use crate::testnet::{Ran, Testnet, until};
+use crate::testnet::{CommandOutput, ProcessTestnet, until};
 
-/// A partition takes effect when the command returns: the side without a majority refuses strict writes, the other takes
-/// them, `fault ls` shows both; a restarted node is still cut off. Healed, both sides write again.
+/// The partition is in effect when the command returns, is listed by `fault ls` and survives a node
+/// restart.
 #[test]
-fn a_partition_is_seen_and_heals() {
-    let testnet = Testnet::up_with_faults(3, 31_000);
+fn minority_rejects_strict_writes_until_the_partition_heals() {
+    let testnet = ProcessTestnet::up_with_faults(3, 31_000);
     let put = |via: &str| {
         let strict = ["put", "k", "v", "--blind", "--strict", "--via", via];
         testnet.run(&strict).code
@@ -22,7 +22,7 @@ fn a_partition_is_seen_and_heals() {
     testnet.ok(&["testnet", "restart", "n3"]);
     assert_eq!(listed(&testnet), cut);
 
-    // another cut takes its place, what is slow stays
+    // a new cut replaces the previous one, but the delay remains
     testnet.ok(&["testnet", "fault", "add", "slow", "n2", "n3", "20ms±5"]);
     testnet.ok(&["testnet", "fault", "add", "isolate", "n1", "in"]);
     let one_way =
@@ -35,14 +35,14 @@ fn a_partition_is_seen_and_heals() {
     assert_eq!(put("n2"), 0);
 }
 
-/// A coordinator that is cut off from the others cannot meet a quorum, but another can: whoever lets the client choose notices
-/// nothing. One request in three begins at the wrong one.
+/// An isolated coordinator cannot reach a quorum, so the client must retry through another node.
+/// One request in three starts at the isolated one.
 #[test]
-fn heal_works_while_a_node_is_cut_off() {
-    let testnet = Testnet::up_with_faults(3, 31_600);
+fn client_avoids_an_isolated_coordinator() {
+    let testnet = ProcessTestnet::up_with_faults(3, 31_600);
     testnet.ok(&["testnet", "fault", "add", "partition", "n1"]);
     let via_n1 = ["put", "k", "v", "--blind", "--strict", "--via", "n1"];
-    until("n1 knows that it is alone", || testnet.run(&via_n1).code == 6);
+    until("n1 detects that it is isolated", || testnet.run(&via_n1).code == 6);
     for key in 0..20 {
         let key = format!("k{key}");
         testnet.ok(&["put", &key, "v", "--blind", "--strict"]);
@@ -50,11 +50,10 @@ fn heal_works_while_a_node_is_cut_off() {
     }
 }
 
-/// A fault with an end heals though nobody does anything; one of a node that does not run waits for it, and is not lost
-/// with its data.
+/// A fault on a stopped node takes effect when the node starts, and survives a wipe of its data.
 #[test]
-fn nodes_keep_times_and_faults_by_themselves() {
-    let testnet = Testnet::up_with_faults(3, 31_100);
+fn timed_faults_expire_and_faults_of_stopped_nodes_persist() {
+    let testnet = ProcessTestnet::up_with_faults(3, 31_100);
     testnet.ok(&["testnet", "fault", "add", "isolate", "n1", "for", "1s"]);
     until("it is over", || listed(&testnet).is_empty());
     until("n1 writes again", || {
@@ -63,9 +62,9 @@ fn nodes_keep_times_and_faults_by_themselves() {
     });
 
     testnet.ok(&["testnet", "stop", "n3"]);
-    let told = testnet.ok(&["testnet", "fault", "add", "isolate", "n3", "-o", "json"]);
-    let told: Value = serde_json::from_str(&told).expect("a document");
-    let effects: Vec<&str> = told["nodes"]
+    let output = testnet.ok(&["testnet", "fault", "add", "isolate", "n3", "-o", "json"]);
+    let output: Value = serde_json::from_str(&output).expect("a document");
+    let effects: Vec<&str> = output["nodes"]
         .as_array()
         .expect("nodes")
         .iter()
@@ -80,36 +79,47 @@ fn nodes_keep_times_and_faults_by_themselves() {
     assert_eq!(listed(&testnet), [""; 0]);
 }
 
-/// What cannot be is refused with what could be, and changes nothing.
 #[test]
-fn faults_that_cannot_be_are_refused() {
-    let refused = |testnet: &Testnet, arguments: &[&str], words: &[&str]| {
-        let ran: Ran = testnet.run(&[&["testnet"][..], arguments].concat());
+fn invalid_faults_are_rejected_without_changes() {
+    let refused = |testnet: &ProcessTestnet, arguments: &[&str], fragments: &[&str]| {
+        let ran: CommandOutput = testnet.run(&[&["testnet"][..], arguments].concat());
         assert_eq!(ran.code, 2, "{arguments:?}: {ran:?}");
-        for word in words {
-            assert!(ran.stderr.contains(word), "{:?} does not speak of {word:?}", ran.stderr);
+        for fragment in fragments {
+            assert!(
+                ran.stderr.contains(fragment),
+                "{:?} does not mention {fragment:?}",
+                ran.stderr
+            );
         }
     };
-    let whole = Testnet::up(2, 31_200);
-    refused(&whole, &["fault", "add", "partition", "n1"], &["n1 of testnet dev", "--allow-faults"]);
-    refused(&whole, &["fault", "ls"], &["--allow-faults"]);
-    refused(&whole, &["up", "--allow-faults"], &["dev runs", "testnet down dev"]);
-    whole.ok(&["testnet", "down"]);
-    whole.ok(&["testnet", "up", "--allow-faults"]);
-    whole.ok(&["testnet", "restart", "n1"]);
-    whole.ok(&["testnet", "fault", "ls"]);
+    let without_faults = ProcessTestnet::up(2, 31_200);
+    refused(
+        &without_faults,
+        &["fault", "add", "partition", "n1"],
+        &["n1 of testnet dev", "--allow-faults"],
+    );
+    refused(&without_faults, &["fault", "ls"], &["--allow-faults"]);
+    refused(
+        &without_faults,
+        &["up", "--allow-faults"],
+        &["dev is already running", "testnet down dev"],
+    );
+    without_faults.ok(&["testnet", "down"]);
+    without_faults.ok(&["testnet", "up", "--allow-faults"]);
+    without_faults.ok(&["testnet", "restart", "n1"]);
+    without_faults.ok(&["testnet", "fault", "ls"]);
 
-    let testnet = Testnet::up_with_faults(3, 31_300);
+    let testnet = ProcessTestnet::up_with_faults(3, 31_300);
     testnet.ok(&["testnet", "fault", "add", "isolate", "n1"]);
     let before = listed(&testnet);
-    for (arguments, words) in [
+    for (arguments, fragments) in [
         (&["partition", "n1", "n9"][..], &["no node n9", "n1 to n3"][..]),
-        (&["partition", "n1", ""], &["\"\" is no node", "n3 or 3"]),
-        (&["partition", "n1,n2", "n2,n3"], &["n2 is in two groups", "n1,n2 n3"]),
-        (&["partition", "n1,n2,n3"], &["cuts nothing"]),
+        (&["partition", "n1", ""], &["invalid node selector \"\"", "n3 or 3"]),
+        (&["partition", "n1,n2", "n2,n3"], &["n2 is in more than one group", "n1,n2 n3"]),
+        (&["partition", "n1,n2,n3"], &["no link would be cut"]),
         (&["isolate", "n7"], &["no node n7"]),
         (&["ring"], &["ring needs at least 4 nodes", "testnet add"]),
-        (&["slow", "n1", "n1", "40ms"], &["n1 is named twice"]),
+        (&["slow", "n1", "n1", "40ms"], &["n1 is on both ends"]),
         (&["slow", "n1", "n2"], &["invalid delay", "40ms±10ms"]),
         (&["flaky", "5"], &["invalid probability"]),
         (&["drop", "5%", "every", "20s"], &["needs a duration"]),
@@ -117,7 +127,7 @@ fn faults_that_cannot_be_are_refused() {
         (&["kill", "n1", "for", "5s"], &["cannot end automatically"]),
         (&["rate", "fast"], &["invalid rate"]),
     ] {
-        refused(&testnet, &[&["fault", "add"], arguments].concat(), words);
+        refused(&testnet, &[&["fault", "add"], arguments].concat(), fragments);
     }
     testnet.ok(&["testnet", "stop", "n3"]);
     refused(&testnet, &["fault", "add", "wan3"], &["n3 is stopped"]);
@@ -125,14 +135,15 @@ fn faults_that_cannot_be_are_refused() {
     assert_eq!(listed(&testnet), before);
 }
 
-/// What `fault ls` lists: from, to, what, and whether it is so now.
-pub fn listed(testnet: &Testnet) -> Vec<String> {
+/// Returns the source, target, details and state of each fault that `fault ls` lists.
+pub fn listed(testnet: &ProcessTestnet) -> Vec<String> {
     let listed = testnet.ok(&["testnet", "fault", "ls", "-o", "json"]);
     let listed: Value = serde_json::from_str(&listed).expect("a document");
     assert_eq!(listed["schema"], "atoll.testnet-faults/v1");
     let line = |fault: &Value| {
-        let words = ["from", "to", "what", "state"].map(|word| text(&fault[word]).to_owned());
-        words.join(" ")
+        let fragments =
+            ["from", "to", "details", "state"].map(|fragment| text(&fault[fragment]).to_owned());
+        fragments.join(" ")
     };
     listed["faults"].as_array().expect("a list").iter().map(line).collect()
 }

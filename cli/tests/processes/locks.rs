@@ -1,42 +1,42 @@
-//! Locks and watches on real processes: holders that die, nodes that die, and programs that wait for each other.
+//! Locks and watches on real processes, with crashing holders and nodes.
 
 use std::{
     io::Read as _,
     process::{Child, Stdio},
 };
 
-use crate::testnet::{Testnet, until};
+use crate::testnet::{ProcessTestnet, until};
 
-fn with_locks(base_port: u16) -> Testnet {
-    let testnet = Testnet::up(3, base_port);
+fn with_locks(base_port: u16) -> ProcessTestnet {
+    let testnet = ProcessTestnet::up(3, base_port);
     testnet.create_bucket("locks", "strong");
     testnet
 }
 
-fn start(testnet: &Testnet, arguments: &[&str]) -> Child {
+fn start(testnet: &ProcessTestnet, arguments: &[&str]) -> Child {
     let mut command = testnet.command(arguments);
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program runs")
 }
 
-fn said(child: &mut Child) -> String {
+fn read_stdout(child: &mut Child) -> String {
     let mut text = String::new();
     child.stdout.take().expect("piped").read_to_string(&mut text).expect("text");
     text
 }
 
-fn holder(testnet: &Testnet, key: &str) -> Option<u64> {
+fn holder(testnet: &ProcessTestnet, key: &str) -> Option<u64> {
     let shown = testnet.run(&["lock", "show", key, "--bucket", "locks", "-o", "plain"]);
     let token = shown.stdout.split('\t').nth(1)?;
     Some(token.parse().expect("a number"))
 }
 
-/// Twelve programs add one to a number in a file, each by reading it, waiting, and writing it. Under a lock none is lost, though a node dies in
-/// between; and the tokens rise.
+/// Twelve processes increment a number in a file with a read, a delay and a write, while a node is
+/// killed. No increment may be lost, and the fencing tokens must increase.
 #[test]
-fn one_at_a_time() {
+fn lock_provides_mutual_exclusion_and_increasing_tokens() {
     let testnet = with_locks(15_300);
-    let folder = tempfile::tempdir().expect("a directory");
-    let (count, tokens) = (folder.path().join("count"), folder.path().join("tokens"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let (count, tokens) = (dir.path().join("count"), dir.path().join("tokens"));
     std::fs::write(&count, "0").expect("writable");
     let script = format!(
         "n=$(cat {0}); echo $ATOLL_LOCK_TOKEN >> {1}; sleep 0.02; echo $((n + 1)) > {0}",
@@ -45,21 +45,21 @@ fn one_at_a_time() {
     );
     let lock = ["lock", "count", "--bucket", "locks", "--wait", "--", "sh", "-c", &script];
     let mut holders: Vec<Child> = (0..12).map(|_| start(&testnet, &lock)).collect();
-    until("somebody has the lock", || tokens.exists());
+    until("a process holds the lock", || tokens.exists());
     testnet.ok(&["testnet", "kill", "n2"]);
     for holder in &mut holders {
         assert!(holder.wait().expect("it ran").success());
     }
-    assert_eq!(std::fs::read_to_string(&count).expect("there").trim(), "12");
-    let tokens = std::fs::read_to_string(&tokens).expect("there");
+    assert_eq!(std::fs::read_to_string(&count).expect("the file exists").trim(), "12");
+    let tokens = std::fs::read_to_string(&tokens).expect("the file exists");
     let tokens: Vec<u64> = tokens.lines().map(|line| line.parse().expect("a number")).collect();
     assert!(tokens.len() == 12 && tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
 }
 
-/// The lock of a holder that was killed is free after its time to live, and the next one has a greater token. Whoever does not wait is refused. A
-/// lock that was broken ends its command.
+/// The next holder gets a greater token. Also checks that a client without `--wait` is rejected,
+/// and that breaking a lock terminates its command.
 #[test]
-fn a_dead_holder_keeps_nobody_waiting_for_ever() {
+fn lock_of_a_killed_holder_expires_after_its_ttl() {
     let testnet = with_locks(15_400);
     let long = ["lock", "a", "--bucket", "locks", "--ttl", "2s", "--", "sleep", "30"];
     let mut first = start(&testnet, &long);
@@ -85,27 +85,28 @@ fn a_dead_holder_keeps_nobody_waiting_for_ever() {
 }
 
 #[test]
-fn a_key_stays_with_its_first_lock() {
+fn key_rejects_fencing_tokens_of_another_lock() {
     let testnet = with_locks(16_400);
     let put_under = |lock: &str| {
         let echo = ["lock", lock, "--bucket", "locks", "--", "sh", "-c", "echo $ATOLL_LOCK_TOKEN"];
         let token = testnet.ok(&echo);
-        testnet.run(&["put", "page", "text", "--bucket", "locks", "--token", token.trim()])
+        testnet.run(&["put", "page", "text", "--bucket", "locks", "--fencing-token", token.trim()])
     };
     assert_eq!(put_under("nightly").code, 0);
     let refused = put_under("weekly");
-    assert!(refused.code == 8 && refused.stderr.contains("another lock"), "{refused:?}");
+    assert!(refused.code == 8 && refused.stderr.contains("a different lock"), "{refused:?}");
     assert_eq!(put_under("nightly").code, 0);
 }
 
-/// A command whose lock is lost ends with all that it has started, also with what does not listen.
+/// This includes descendants that ignore SIGTERM.
 #[test]
-fn nothing_goes_on_without_the_lock() {
+fn losing_the_lock_kills_the_process_group() {
     let testnet = with_locks(15_600);
-    let folder = tempfile::tempdir().expect("a directory");
-    let file = folder.path().join("pid");
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("pid");
     let stubborn = format!(
-        "(trap '' TERM; sh -c 'echo $PPID' > {0}.new; mv {0}.new {0}; for i in $(seq 3000); do sleep 0.1; done) & wait",
+        "(trap '' TERM; sh -c 'echo $PPID' > {0}.new; mv {0}.new {0}; for i in $(seq 3000); \
+             do sleep 0.1; done) & wait",
         file.display()
     );
     let lock = ["lock", "a", "--bucket", "locks", "--ttl", "2s", "--", "sh", "-c", &stubborn];
@@ -114,15 +115,14 @@ fn nothing_goes_on_without_the_lock() {
     until("it has begun", || file.exists());
     testnet.ok(&["lock", "break", "a", "--bucket", "locks"]);
     assert_eq!(holder.wait().expect("it ran").code(), Some(14));
-    let pid = std::fs::read_to_string(&file).expect("there");
-    // one that nobody has buried has no command line any more
+    let pid = std::fs::read_to_string(&file).expect("the file exists");
+    // a zombie process has an empty command line
     let line = format!("/proc/{}/cmdline", pid.trim());
     until("it has ended", || std::fs::read(&line).unwrap_or_default().is_empty());
 }
 
-/// A program that waits for a value gets it, and the last one however many there were.
 #[test]
-fn a_watch_ends_with_the_last_value() {
+fn watch_delivers_increasing_revisions_and_the_last_value() {
     let testnet = with_locks(15_500);
     let first = ["watch", "go", "--bucket", "locks", "--since", "0", "--count", "1", "-o", "plain"];
     let mut waiting = start(&testnet, &first);
@@ -131,7 +131,7 @@ fn a_watch_ends_with_the_last_value() {
         testnet.ok(&["put", "go", value, "--bucket", "locks"]);
     }
     assert!(waiting.wait().expect("it ran").success());
-    assert!(said(&mut waiting).starts_with("go\t"));
+    assert!(read_stdout(&mut waiting).starts_with("go\t"));
     let mut lines = String::new();
     let mut stdout = all.stdout.take().expect("piped");
     let mut bytes = [0; 256];

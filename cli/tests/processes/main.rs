@@ -1,4 +1,4 @@
-//! Real processes, real sockets, real disks: the program as a user has it.
+//! End-to-end tests with real processes, sockets and disks.
 //!
 //! A test that stops nodes or changes the cluster has a testnet of its own; the others share one.
 //! Prefer `node/tests/cluster`, which runs on virtual time. These tests need all executables to be
@@ -9,8 +9,9 @@ mod backup;
 mod buckets;
 mod cluster;
 mod command_count;
-mod crowd;
+mod concurrent_clients;
 mod damage;
+mod data_loss;
 mod dump;
 mod executables;
 mod explain;
@@ -19,14 +20,13 @@ mod faults;
 mod files;
 mod growth;
 mod growth_under_kills;
+mod history_check;
 mod http;
-mod judged;
 mod kills;
 mod kinds;
 mod links;
 mod load_and_faults;
 mod locks;
-mod lost;
 mod names;
 mod node_faults;
 mod outage;
@@ -34,13 +34,13 @@ mod output;
 mod positions;
 mod redis;
 mod refusals;
-mod remains;
 mod removed_access;
 mod repair;
 mod reports;
+mod residuals;
+mod scenarios;
 mod selectors;
 mod start;
-mod stories;
 mod testnet;
 mod torture;
 mod transactions;

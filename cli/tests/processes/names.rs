@@ -1,4 +1,4 @@
-//! Names in listings are the same names when they are typed.
+//! Key names in listings can be passed back to other commands.
 
 use std::{
     ffi::OsStr,
@@ -7,9 +7,10 @@ use std::{
     process::{Output, Stdio},
 };
 
-use crate::testnet::Testnet;
+use crate::testnet::ProcessTestnet;
 
-/// Keys that lines, shells and terminals are not kind to; all begin with `tmp`, and what is left of some is the key `a`.
+/// Keys that are unsafe in line-based output, shells or terminals. All start with `tmp`, and some
+/// become the key `a` if they are split.
 const KEYS: [&[u8]; 8] = [
     b"tmp",
     b"tmp\na",
@@ -21,7 +22,7 @@ const KEYS: [&[u8]; 8] = [
     "tmp\u{202e}a".as_bytes(),
 ];
 
-fn piped(testnet: &Testnet, arguments: &[&str], input: &str) -> Output {
+fn piped(testnet: &ProcessTestnet, arguments: &[&str], input: &str) -> Output {
     let mut child = testnet
         .command(arguments)
         .stdin(Stdio::piped())
@@ -33,10 +34,11 @@ fn piped(testnet: &Testnet, arguments: &[&str], input: &str) -> Output {
     child.wait_with_output().expect("it ends")
 }
 
-/// `atoll keys --prefix tmp | while read -r key; do atoll del "$key"; done` once deleted `a`, which does not begin with `tmp`.
+/// Regression test: `atoll keys --prefix tmp | while read -r key; do atoll del "$key";
+/// done` deleted the unrelated key `a`.
 #[test]
-fn what_is_listed_is_what_is_deleted() {
-    let testnet = Testnet::up(1, 21_160);
+fn listed_key_names_identify_the_same_keys() {
+    let testnet = ProcessTestnet::up(1, 21_160);
     testnet.ok(&["put", "a", "kept"]);
     for key in KEYS.iter().filter(|key| !key.contains(&0)) {
         let put = testnet.command(&["put"]).arg(OsStr::from_bytes(key)).arg("v").output();
@@ -53,7 +55,7 @@ fn what_is_listed_is_what_is_deleted() {
         assert!(raw.stdout.split(|byte| *byte == 0).any(|one| one == *key), "{key:?}");
     }
 
-    // the list as it is goes back in
+    // the listing is valid input for other commands
     let pairs: String = listed.lines().map(|key| format!("{key}\tnew\n")).collect();
     let stored = piped(&testnet, &["mput", "-"], &pairs);
     assert!(stored.status.success(), "{stored:?}");
@@ -68,24 +70,24 @@ fn what_is_listed_is_what_is_deleted() {
     assert!(list("").lines().any(|key| key == "a"), "it does not begin with tmp");
 }
 
-/// Neither a value nor an argument that an error repeats can colour, clear or rename a terminal.
+/// Covers stored values and arguments that are echoed in errors.
 #[test]
-fn nothing_steers_a_terminal() {
-    let testnet = Testnet::up(1, 21_180);
-    let nasty = "\x1b]0;mine\x07\x1b[2J\x1b[31mred";
-    testnet.ok(&["put", "k", nasty]);
+fn output_never_contains_untrusted_escape_sequences() {
+    let testnet = ProcessTestnet::up(1, 21_180);
+    let malicious = "\x1b]0;mine\x07\x1b[2J\x1b[31mred";
+    testnet.ok(&["put", "k", malicious]);
     let cases: &[&[&str]] = &[
         &["get", "k"],
         &["get", "k", "-o", "plain"],
         &["get", "k", "-o", "json"],
-        &["mget", "k", nasty],
+        &["mget", "k", malicious],
         &["siblings", "k"],
-        &["get", nasty],
-        &["get", "k", "--bucket", nasty],
-        &["get", "k", "--timeout", nasty],
-        &["get", "k", "--cluster", nasty],
-        &["mput", nasty],
-        &[nasty],
+        &["get", malicious],
+        &["get", "k", "--bucket", malicious],
+        &["get", "k", "--timeout", malicious],
+        &["get", "k", "--cluster", malicious],
+        &["mput", malicious],
+        &[malicious],
     ];
     for arguments in cases {
         let ran = testnet.command(arguments).env("CLICOLOR_FORCE", "1").output().expect("it runs");
@@ -98,5 +100,9 @@ fn nothing_steers_a_terminal() {
             assert!(!text.contains("\x1b]") && !text.contains('\x07'), "{arguments:?}: {text:?}");
         }
     }
-    assert_eq!(testnet.ok(&["get", "k", "--raw"]), nasty, "into a pipe go the bytes as they are");
+    assert_eq!(
+        testnet.ok(&["get", "k", "--raw"]),
+        malicious,
+        "--raw writes the exact bytes to a pipe"
+    );
 }

@@ -1,58 +1,58 @@
-//! What goes wrong within real nodes, from the command line: disks, clocks, certificates.
+//! Disk, clock and certificate faults injected into real nodes from the command line.
 
 use serde_json::Value;
 
-use crate::testnet::{Testnet, until};
+use crate::testnet::{ProcessTestnet, until};
 
-/// Each fault is noticed by whoever uses the node, listed, and gone when it is healed.
 #[test]
-fn disks_and_clocks_go_wrong_and_are_healed() {
-    let testnet = Testnet::up_with_faults(3, 32_300);
+fn disk_and_clock_faults_are_listed_take_effect_and_heal() {
+    let testnet = ProcessTestnet::up_with_faults(3, 32_300);
     let put_all = |bucket: &str| {
         let put = ["put", "k", "v", "--blind", "--bucket", bucket, "-w", "all", "--strict"];
         testnet.run(&[&put[..], &["--timeout", "2s", "--via", "n1"]].concat()).code
     };
-    let broken = |arguments: &[&str], listed: &str| {
+    let inject = |arguments: &[&str], listed: &str| {
         testnet.ok(&[&["testnet", "fault", "add"], arguments].concat());
         let list = testnet.ok(&["testnet", "fault", "ls", "-o", "plain"]);
         assert!(list.contains(listed) && list.lines().count() == 1, "{arguments:?}: {list}");
     };
     let heal = || testnet.ok(&["testnet", "heal", "--all"]);
-    let patient_put = ["put", "k", "v", "--blind", "-w", "all", "--strict", "--via", "n1"];
-    testnet.ok(&patient_put);
+    let put_to_all = ["put", "k", "v", "--blind", "-w", "all", "--strict", "--via", "n1"];
+    testnet.ok(&put_to_all);
 
-    broken(&["disk-full", "n2"], "n2\t-\tdisk\t0 bytes free\tnow");
+    inject(&["disk-full", "n2"], "n2\t-\tdisk\t0 bytes free\tnow");
     until("n2 takes no writes", || testnet.run(&["status"]).stdout.contains("read-only"));
     assert_ne!(put_all("default"), 0);
     heal();
     until("n2 takes writes again", || put_all("default") == 0);
 
-    broken(&["disk-slow", "minority", "10s"], "n3\t-\tdisk\tslower by 10000 ms\tnow");
+    inject(&["disk-slow", "minority", "10s"], "n3\t-\tdisk\tslower by 10000 ms\tnow");
     assert!([6, 7].contains(&put_all("default")), "n3 has fsynced at once");
     // too little time to wait for the disk of n3
     let two = ["put", "k", "v", "--blind", "-w", "2", "--via", "n1", "--timeout", "5s"];
     testnet.ok(&two);
     assert!(
         testnet.ok(&["get", "k", "-r", "1", "--via", "n3", "--timeout", "2s"]).contains('v'),
-        "reads go on"
+        "reads are not affected"
     );
     heal();
     until("n3 is fast again", || put_all("default") == 0);
 
-    let is_off = || {
-        let said = testnet.run(&["status"]).stdout;
-        said.contains("takes no writes that go by time: its clock is 36") && said.contains("behind")
+    let is_clock_skewed = || {
+        let output = testnet.run(&["status"]).stdout;
+        output.contains("rejecting time-dependent writes: its clock is 36")
+            && output.contains("behind")
     };
-    assert!(!is_off());
-    broken(&["clock-behind", "n1", "1h"], "n1\t-\tclock\tahead by -3600000 ms\tnow");
-    until("n1 takes no writes that its clock would order", is_off);
-    testnet.ok(&patient_put); // nothing else goes by the clock
+    assert!(!is_clock_skewed());
+    inject(&["clock-behind", "n1", "1h"], "n1\t-\tclock\tahead by -3600000 ms\tnow");
+    until("n1 rejects time-dependent writes", is_clock_skewed);
+    testnet.ok(&put_to_all); // other writes do not depend on the clock
     testnet.ok(&["testnet", "restart", "n1"]);
-    until("a restart does not set it right", is_off);
+    until("the clock fault survives a restart", is_clock_skewed);
     heal();
-    until("n1 goes by the right time", || !is_off());
+    until("the clock of n1 is correct again", || !is_clock_skewed());
 
-    for (arguments, words) in [
+    for (arguments, fragments) in [
         (&["disk-slow", "n1", "1h"][..], "1 to 10000"),
         (&["disk-full", "n9"], "it has n1 to n3"),
         (&["clock-ahead", "n1", "1"], "invalid time"),
@@ -60,16 +60,16 @@ fn disks_and_clocks_go_wrong_and_are_healed() {
     ] {
         let refused = testnet.run(&[&["testnet", "fault", "add"], arguments].concat());
         assert_eq!(refused.code, 2, "{arguments:?}: {refused:?}");
-        assert!(refused.stderr.contains(words), "{arguments:?}: {refused:?}");
+        assert!(refused.stderr.contains(fragments), "{arguments:?}: {refused:?}");
     }
     assert_eq!(testnet.ok(&["testnet", "fault", "ls", "-o", "plain"]), "");
 }
 
-/// A certificate really expires: whoever wants to speak to the node is refused, be it a peer that starts anew. What began
-/// before goes on. Healed, the node is spoken to without a restart of its own.
+/// New connections to the node are rejected, including from a restarted peer, while existing ones
+/// continue. After healing, the node accepts connections without a restart.
 #[test]
-fn a_certificate_expires_and_is_renewed() {
-    let testnet = Testnet::up_with_faults(3, 32_400);
+fn expired_certificate_blocks_new_connections_until_renewed() {
+    let testnet = ProcessTestnet::up_with_faults(3, 32_400);
     testnet.ok(&["put", "k", "v", "-w", "all"]);
     let paused = testnet.run(&["testnet", "pause", "n2"]);
     assert_eq!(paused.code, 0, "{paused:?}");
@@ -84,18 +84,18 @@ fn a_certificate_expires_and_is_renewed() {
     assert_ne!(testnet.run(&["get", "k", "--via", "n2", "--timeout", "2s"]).code, 0);
     testnet.ok(&["put", "k", "w", "-w", "all", "--via", "n1"]);
     testnet.ok(&["testnet", "restart", "n3"]);
-    let hears_n2 = || {
+    let can_reach_n2 = || {
         let status = testnet.run(&["status", "-o", "json"]);
         let document: Value = serde_json::from_str(&status.stdout).expect("JSON");
         let peers = document["nodes"][2]["status"]["peers"].as_array().cloned().unwrap_or_default();
         peers.iter().any(|peer| peer["node"] == "n2" && peer["up"] == true)
     };
-    assert!(!hears_n2(), "n3 has begun anew, and takes what has expired");
+    assert!(!can_reach_n2(), "the restarted n3 accepted an expired certificate");
     testnet.ok(&["put", "k", "x", "-w", "2", "--via", "n3"]);
 
     testnet.ok(&["testnet", "heal", "--all"]);
     assert_eq!(testnet.ok(&["testnet", "fault", "ls", "-o", "plain"]), "");
-    until("n3 hears n2 again", hears_n2);
+    until("n3 reaches n2 again", can_reach_n2);
     let log = testnet.log(2);
     assert_eq!(log.matches("certificate renewed").count(), 2, "it was never restarted: {log}");
 }
@@ -103,7 +103,7 @@ fn a_certificate_expires_and_is_renewed() {
 /// Process faults use the same grammar and node selection as all other faults.
 #[test]
 fn process_faults_apply_to_the_selected_nodes() {
-    let testnet = Testnet::up(3, 31_750);
+    let testnet = ProcessTestnet::up(3, 31_750);
     let add = |fault: &str| {
         let fault: Vec<&str> = fault.split(' ').collect();
         testnet.ok(&[&["testnet", "fault", "add", "-o", "plain"], &fault[..]].concat())

@@ -1,4 +1,4 @@
-//! Output that does not arrive: a full disk behind stdout or stderr, and a reader that has left.
+//! Output failures: a full disk behind stdout or stderr, and a closed pipe.
 
 use std::{
     fs::File,
@@ -6,24 +6,25 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::testnet::{Testnet, until};
+use crate::testnet::{ProcessTestnet, until};
 
-/// What a program gets that writes to a full disk.
+/// Opens a file on which every write fails with "no space left".
 fn full() -> File {
     File::options().write(true).open("/dev/full").expect("Linux has it")
 }
 
-/// Runs a command whose stdout is a full disk, and gives its exit code and what it said on stderr.
+/// Runs a command with stdout on a full disk. Returns its exit code and stderr.
 fn into_full_disk(mut command: Command) -> (Option<i32>, String) {
     let ran = command.stdout(full()).output().expect("the program runs");
     (ran.status.code(), String::from_utf8_lossy(&ran.stderr).into_owned())
 }
 
-/// There was a time when `--help` and `get --raw` ended with 0 and everything else crashed: after a put, which was stored.
+/// Regression test: `--help` and `get --raw` exited with 0, and all other commands panicked, even
+/// after a successful put.
 #[test]
 #[cfg(target_os = "linux")]
-fn output_that_cannot_be_written_is_an_error() {
-    let testnet = Testnet::up(1, 21_100);
+fn unwritable_output_exits_13() {
+    let testnet = ProcessTestnet::up(1, 21_100);
     testnet.ok(&["put", "k", "a value without a line end"]);
     testnet.create_bucket("counters", "counter");
     let cases: &[&[&str]] = &[
@@ -52,18 +53,18 @@ fn output_that_cannot_be_written_is_an_error() {
         assert_eq!(code, Some(13), "{arguments:?}: {stderr}");
         assert!(stderr.contains("could not be written: No space left"), "{arguments:?}: {stderr}");
     }
-    let deeds: &[(&[&str], &str)] = &[
+    let writes: &[(&[&str], &str)] = &[
         (&["put", "k", "new"], "stored `k` as n1."),
         (&["put", "k", "newer", "-o", "json"], "stored `k` as n1."),
-        (&["counter", "incr", "visits", "--bucket", "counters"], "counted `visits` as n1."),
-        (&["mput", "a=1", "b=2"], "stored, but"),
+        (&["counter", "incr", "visits", "--bucket", "counters"], "updated `visits` as n1."),
+        (&["mput", "a=1", "b=2"], "were written, but"),
         (&["del", "a"], "deleted `a` as n1."),
-        (&["bucket", "create", "late", "--kind", "register"], "done, but"),
+        (&["bucket", "create", "late", "--kind", "register"], "the command succeeded, but"),
     ];
-    for (arguments, done) in deeds {
+    for (arguments, done) in writes {
         let (code, stderr) = into_full_disk(testnet.command(arguments));
         assert_eq!(code, Some(13), "{arguments:?}: {stderr}");
-        assert!(stderr.contains(done), "{arguments:?} has to say that it is done: {stderr}");
+        assert!(stderr.contains(done), "{arguments:?} must report that it succeeded: {stderr}");
     }
     assert_eq!(testnet.ok(&["get", "k", "--raw"]), "newer");
     assert_eq!(
@@ -71,16 +72,16 @@ fn output_that_cannot_be_written_is_an_error() {
         "1\n"
     );
 
-    // receipts and progress go to stderr; nobody can be told that they are lost, but the exit code says so
+    // if stderr is unwritable, only the exit code can report the lost output
     let put = testnet.command(&["put", "k", "newest"]).stderr(full()).output().expect("it runs");
     assert_eq!(put.status.code(), Some(13));
     assert!(String::from_utf8_lossy(&put.stdout).starts_with("stored"));
 }
 
-/// `atoll keys --all | head`: quiet, and no failure.
+/// For example, `atoll keys --all | head`.
 #[test]
-fn a_reader_that_leaves_ends_it_quietly() {
-    let testnet = Testnet::up(1, 21_120);
+fn closed_pipe_exits_0_without_an_error() {
+    let testnet = ProcessTestnet::up(1, 21_120);
     testnet.ok(&["put", "k", "v"]);
     for arguments in [&["keys", "--all"][..], &["get", "k", "-o", "json"], &["--help"]] {
         let mut child = testnet
@@ -97,11 +98,11 @@ fn a_reader_that_leaves_ends_it_quietly() {
     }
 }
 
-/// A node once ended with its first line of log when the disk behind its stderr was full.
+/// Regression test: a node exited at its first log line when stderr was on a full disk.
 #[test]
 #[cfg(target_os = "linux")]
-fn a_node_outlives_its_log() {
-    let testnet = Testnet::up(1, 21_140);
+fn node_keeps_running_if_its_log_is_unwritable() {
+    let testnet = ProcessTestnet::up(1, 21_140);
     testnet.ok(&["testnet", "kill", "n1"]);
     let config = testnet.node_config(1);
     let mut node = testnet
@@ -110,6 +111,6 @@ fn a_node_outlives_its_log() {
         .spawn()
         .expect("the program runs");
     until("the node serves", || testnet.run(&["put", "k", "v"]).code == 0);
-    assert_eq!(node.try_wait().expect("ours"), None, "the node has ended");
-    node.kill().and_then(|()| node.wait()).expect("ours");
+    assert_eq!(node.try_wait().expect("test-owned resource"), None, "the node has ended");
+    node.kill().and_then(|()| node.wait()).expect("test-owned resource");
 }

@@ -5,28 +5,28 @@ use std::{
     process::{Child, Stdio},
 };
 
-use crate::testnet::{Ran, Testnet, until};
+use crate::testnet::{CommandOutput, ProcessTestnet, until};
 
 const LOST: i32 = 15;
 const TRIMMED: i32 = 16;
 
-fn run(testnet: &Testnet, arguments: &[&str]) -> Ran {
+fn run(testnet: &ProcessTestnet, arguments: &[&str]) -> CommandOutput {
     testnet.run(&[arguments, &["--bucket", "logs", "-o", "plain"]].concat())
 }
 
-fn append(testnet: &Testnet, value: &str) -> u64 {
+fn append(testnet: &ProcessTestnet, value: &str) -> u64 {
     let ran = run(testnet, &["log", "append", "jobs", value]);
     ran.stdout.trim().parse().unwrap_or_else(|_| panic!("{ran:?}"))
 }
 
 /// Returns the exit code of a read and the values that it printed.
-fn read(testnet: &Testnet, after: u64) -> (i32, String) {
+fn read(testnet: &ProcessTestnet, after: u64) -> (i32, String) {
     let ran = run(testnet, &["log", "read", "jobs", "--after", &after.to_string()]);
     let values = ran.stdout.lines().filter_map(|line| Some(line.split_once('\t')?.1));
     (ran.code, values.collect::<Vec<_>>().join(" "))
 }
 
-fn fencing_token(testnet: &Testnet) -> u64 {
+fn fencing_token(testnet: &ProcessTestnet) -> u64 {
     let lock = ["lock", "leader", "--bucket", "logs", "--", "printenv", "ATOLL_LOCK_TOKEN"];
     testnet.until_ok(&lock).trim().parse().expect("a token")
 }
@@ -36,7 +36,7 @@ pub struct Follower(Child);
 
 impl Follower {
     /// Starts the command and waits for its first line of output.
-    pub fn start(testnet: &Testnet, arguments: &[&str]) -> Follower {
+    pub fn start(testnet: &ProcessTestnet, arguments: &[&str]) -> Follower {
         let mut command = testnet.command(&[arguments, &["--bucket", "logs"]].concat());
         let mut child = command.stdout(Stdio::piped()).spawn().expect("the program runs");
         let mut output = BufReader::new(child.stdout.as_mut().expect("piped"));
@@ -56,7 +56,7 @@ impl Drop for Follower {
     }
 }
 
-fn restore(testnet: &Testnet, backup: &str, options: &[&str]) {
+fn restore(testnet: &ProcessTestnet, backup: &str, options: &[&str]) {
     testnet.ok(&["testnet", "down"]);
     testnet.ok(&[&["cluster", "restore", backup, "--set-aside"], options].concat());
     testnet.ok(&["testnet", "up"]);
@@ -68,9 +68,9 @@ fn restore(testnet: &Testnet, backup: &str, options: &[&str]) {
 
 #[test]
 fn positions_from_before_a_restore_stay_valid_or_are_rejected() {
-    let testnet = Testnet::up_with_short_timers(3, 30_600);
-    let folder = tempfile::tempdir().expect("a directory");
-    let backup = folder.path().join("monday");
+    let testnet = ProcessTestnet::up_with_short_timers(3, 30_600);
+    let dir = tempfile::tempdir().expect("a directory");
+    let backup = dir.path().join("monday");
     let backup = backup.to_str().expect("a plain name");
     testnet.create_bucket("logs", "strong");
     assert_eq!(append(&testnet, "kept"), 1);
@@ -83,7 +83,7 @@ fn positions_from_before_a_restore_stay_valid_or_are_rejected() {
     // The same effect as a clock that is decades ahead during this restore only.
     restore(&testnet, backup, &["--highest-revision", "3000000000000000"]);
     assert_eq!(read(&testnet, 2).0, LOST, "before the log has grown");
-    // Before the next append, which changes the key: the watcher would be shown its new state.
+    // Check before the next append, which changes the key and would give the watcher a new state.
     assert_eq!(watcher.exit_code(), Some(LOST));
     let offsets = ["a", "b", "c"].map(|value| append(&testnet, value));
     assert_eq!(read(&testnet, 2).0, LOST, "after the log has grown");
@@ -101,7 +101,7 @@ fn positions_from_before_a_restore_stay_valid_or_are_rejected() {
 
 #[test]
 fn positions_are_checked_after_a_trim_and_in_a_recreated_bucket() {
-    let testnet = Testnet::up_with_partitions(1, 30_700, 8);
+    let testnet = ProcessTestnet::up_with_partitions(1, 30_700, 8);
     testnet.create_bucket("logs", "strong");
     assert_eq!(["a", "b", "c"].map(|value| append(&testnet, value)), [1, 2, 3]);
     assert_eq!(run(&testnet, &["log", "trim", "jobs", "3"]).code, 0);

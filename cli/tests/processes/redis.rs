@@ -1,4 +1,5 @@
-//! The Redis door as a client meets it: bytes on a socket. `.ci/redis` compares its commands with those of a real Redis.
+//! Tests of the Redis gateway over a raw socket. `.ci/redis` compares its commands with a real
+//! Redis.
 
 use std::{
     collections::BTreeSet,
@@ -9,16 +10,15 @@ use std::{
     time::Duration,
 };
 
-use crate::testnet::{Testnet, until};
+use crate::testnet::{ProcessTestnet, until};
 
-/// Nothing works without a token, a token does only what it may, and a revocation reaches an open connection.
 #[test]
-fn tokens_are_passwords() {
-    let testnet = Testnet::up_with_partitions(1, 19_600, 16);
-    let reader = token(&testnet, &["reader", "--may", "read", "--buckets", "redis"]);
+fn tokens_authenticate_limit_permissions_and_can_be_revoked() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 19_600, 16);
+    let reader = token(&testnet, &["reader", "--allow", "read", "--buckets", "redis"]);
     let writer = token(&testnet, &["writer"]);
-    let door = Door::open(&testnet, &["set"]);
-    let mut client = door.stranger();
+    let gateway = RedisGatewayProcess::open(&testnet, &["set"]);
+    let mut client = gateway.unauthenticated_client();
     client.check(&[
         ("GET k", "-NOAUTH…"),
         ("HELLO 3", "-NOAUTH…"),
@@ -37,24 +37,24 @@ fn tokens_are_passwords() {
         ("ATOLL.PURGE 0", "-NOPERM…"),
     ]);
     testnet.ok(&["serve", "token", "revoke", "writer"]);
-    until("the token is refused", || client.ask("GET k").starts_with("-NOAUTH"));
+    until("the token is refused", || client.command("GET k").starts_with("-NOAUTH"));
 
     let exposed = testnet.run(&["serve", "--redis", "192.0.2.1:6379"]);
     assert!(exposed.code == 2 && exposed.stderr.contains("without TLS"), "{exposed:?}");
     let misspelt = testnet.run(&["serve", "token", "create", "a", "--use", "stric"]);
-    assert!(misspelt.code == 2 && misspelt.stderr.contains("is no choice"), "{misspelt:?}");
+    assert!(misspelt.code == 2 && misspelt.stderr.contains("unknown option"), "{misspelt:?}");
 }
 
-/// Each database offers what its bucket can promise, and shares its values with the command line.
+/// The values are also visible to the CLI.
 #[test]
-fn databases_are_buckets() {
-    let testnet = Testnet::shared(3);
-    let door = Door::open(testnet, &["strong", "counter", "set", "register"]);
-    door.client().check(&[
-        ("SETNX k v", "-ERR ATOLL SETNX needs one order of all writes: SELECT 1, the strong…"),
-        ("SET k v NX", "-ERR ATOLL SET NX needs one order…"),
-        ("MULTI", "-ERR ATOLL MULTI needs one order…"),
-        ("SET k v", "-ERR ATOLL MULTI was refused…"),
+fn each_database_supports_the_commands_of_its_bucket_kind() {
+    let testnet = ProcessTestnet::shared(3);
+    let gateway = RedisGatewayProcess::open(testnet, &["strong", "counter", "set", "register"]);
+    gateway.client().check(&[
+        ("SETNX k v", "-ERR ATOLL SETNX requires a strong bucket: SELECT 1 to use the strong…"),
+        ("SET k v NX", "-ERR ATOLL SET NX requires a strong bucket…"),
+        ("MULTI", "-ERR ATOLL MULTI requires a strong bucket…"),
+        ("SET k v", "-ERR ATOLL MULTI was rejected…"),
         ("EXEC", "-EXECABORT…"),
         ("EXISTS k", ":0"),
         ("SELECT 1", "+OK"),
@@ -81,30 +81,34 @@ fn databases_are_buckets() {
     }
 }
 
-/// A connection is never shown less than it wrote, where another one is. Failures say whether something was written.
+/// Another connection may read stale data. Errors indicate whether a write may have been applied.
 #[test]
-fn a_connection_reads_its_own_writes() {
-    let testnet = Testnet::up_with_faults(3, 19_620);
-    let door = Door::open(&testnet, &[]);
-    let mut client = door.client();
+fn connection_reads_its_own_writes() {
+    let testnet = ProcessTestnet::up_with_faults(3, 19_620);
+    let gateway = RedisGatewayProcess::open(&testnet, &[]);
+    let mut client = gateway.client();
     client.check(&[("ATOLL.WITH w all SET k old", "+OK"), ("WAIT 2 0", ":2")]);
     testnet.ok(&["testnet", "fault", "add", "isolate", "n3"]);
     client.check(&[("ATOLL.USE via n1 strict", "+OK"), ("SET k new", "+OK"), ("WAIT 2 0", ":1")]);
-    assert!(client.ask("ATOLL.RECEIPT").contains(r#""coordinator":"n1""#));
+    assert!(client.command("ATOLL.RECEIPT").contains(r#""coordinator":"n1""#));
     client.check(&[("ATOLL.WITH via n3 r 1 timeout 200ms GET k", "-TRYAGAIN…")]);
-    door.client().check(&[("ATOLL.WITH via n3 r 1 GET k", "old")]);
-    let failed = client.ask("ATOLL.WITH w all timeout 500ms INCR n");
-    assert!(failed.starts_with("-UNCERTAIN") || client.ask("EXISTS n") == ":0", "{failed}");
+    gateway.client().check(&[("ATOLL.WITH via n3 r 1 GET k", "old")]);
+    let failed = client.command("ATOLL.WITH w all timeout 500ms INCR n");
+    assert!(failed.starts_with("-UNCERTAIN") || client.command("EXISTS n") == ":0", "{failed}");
 }
 
-/// Clients at two doors move units between two strong keys. Nobody sees half a transfer, and none is lost.
+/// Clients of two gateways transfer units between two strong keys. No partial transfer is visible,
+/// and none is lost.
 #[test]
-fn transactions_are_atomic_across_doors() {
-    let testnet = Testnet::shared(3);
-    let doors = [Door::open(testnet, &["strong"]), Door::open(testnet, &["strong"])];
-    let transfer = |door: &Door| {
-        let mut client = door.client();
-        client.ask("SELECT 1");
+fn transactions_are_atomic_across_gateways() {
+    let testnet = ProcessTestnet::shared(3);
+    let gateways = [
+        RedisGatewayProcess::open(testnet, &["strong"]),
+        RedisGatewayProcess::open(testnet, &["strong"]),
+    ];
+    let transfer = |gateway: &RedisGatewayProcess| {
+        let mut client = gateway.client();
+        client.command("SELECT 1");
         for _ in 0..20 {
             client.check(&[
                 ("MULTI", "+OK"),
@@ -112,49 +116,50 @@ fn transactions_are_atomic_across_doors() {
                 ("DECR b", "+QUEUED"),
                 ("EXEC", "*2 …"),
             ]);
-            let both = client.ask("MGET a b");
+            let both = client.command("MGET a b");
             let (a, b) = both[3..].split_once(" -").expect(&both);
             assert_eq!(a, b);
         }
     };
     thread::scope(|scope| {
-        for door in doors.iter().chain(&doors) {
-            scope.spawn(|| transfer(door));
+        for gateway in gateways.iter().chain(&gateways) {
+            scope.spawn(|| transfer(gateway));
         }
     });
-    let [mut ann, mut ben] = doors.each_ref().map(Door::client);
+    let [mut ann, mut ben] = gateways.each_ref().map(RedisGatewayProcess::client);
     ann.check(&[("SELECT 1", "+OK"), ("WATCH a", "+OK"), ("GET a", "80")]);
     ben.check(&[("SELECT 1", "+OK"), ("SET a 80", "+OK")]);
     ann.check(&[("MULTI", "+OK"), ("DEL b", "+QUEUED"), ("EXEC", "*-1"), ("GET b", "-80")]);
 }
 
-/// An increment may skip its read. What another client has made of the key meanwhile stays as it is.
+/// An increment may skip its read, but must not modify a value that another client has written
+/// since.
 #[test]
-fn an_increment_harms_no_other_value() {
-    let testnet = Testnet::shared(1);
-    let door = Door::open(testnet, &[]);
-    let (mut ann, mut ben) = (door.client(), door.client());
+fn blind_increment_does_not_modify_other_values() {
+    let testnet = ProcessTestnet::shared(1);
+    let gateway = RedisGatewayProcess::open(testnet, &[]);
+    let (mut ann, mut ben) = (gateway.client(), gateway.client());
     let greatest = i64::MAX.to_string();
     for value in ["text", &greatest] {
         ann.check(&[("DEL k", ":…"), ("INCR k", ":1")]);
-        ben.ask(&format!("SET k {value}"));
+        ben.command(&format!("SET k {value}"));
         ann.check(&[("INCR k", "-ERR …"), ("GET k", value)]);
     }
     ann.check(&[("INCR s", ":1")]);
     ben.check(&[("DEL s", ":1"), ("SADD s a", ":1")]);
     ann.check(&[("INCR s", "-WRONGTYPE…"), ("SREM s a", ":1"), ("INCR s", ":1")]);
     ben.check(&[("PEXPIRE s 1", ":1")]);
-    until("it has expired", || ben.ask("EXISTS s") == ":0");
+    until("it has expired", || ben.command("EXISTS s") == ":0");
     ann.check(&[("KEYS s", "*0"), ("INCR s", ":1"), ("TTL s", ":-1")]);
 }
 
-/// A hash that had once had a thousand names took no new one.
+/// Regression test: a hash that had once held 1,000 fields rejected new ones.
 #[test]
-fn removed_names_make_room() {
-    let testnet = Testnet::shared(1);
-    let door = Door::open(testnet, &[]);
+fn removed_hash_fields_free_capacity() {
+    let testnet = ProcessTestnet::shared(1);
+    let gateway = RedisGatewayProcess::open(testnet, &[]);
     let pairs: String = (0..1000).map(|number| format!(" {number} v")).collect();
-    door.client().check(&[
+    gateway.client().check(&[
         (&format!("HSET h{pairs}"), ":1000"),
         ("HDEL h 0 1", ":2"),
         ("HSET h a w", ":1"),
@@ -163,15 +168,15 @@ fn removed_names_make_room() {
     ]);
 }
 
-/// Expired keys were hidden, and only FLUSHDB could find them to free their space.
+/// Regression test: expired keys were hidden, and only FLUSHDB could free their space.
 #[test]
-fn a_purge_deletes_expired_keys() {
-    let testnet = Testnet::up_with_partitions(1, 19_680, 16);
-    let door = Door::open(&testnet, &["strong"]);
-    let mut client = door.client();
+fn purge_deletes_expired_keys() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 19_680, 16);
+    let gateway = RedisGatewayProcess::open(&testnet, &["strong"]);
+    let mut client = gateway.client();
     for select in ["SELECT 0", "SELECT 1"] {
         client.check(&[(select, "+OK"), ("SET a v PX 1", "+OK"), ("SET b v EX 9999", "+OK")]);
-        until("it has expired", || client.ask("EXISTS a") == ":0");
+        until("it has expired", || client.command("EXISTS a") == ":0");
         client.check(&[
             ("ATOLL.PURGE 9999", ":0"),
             ("ATOLL.PURGE 0", ":1"),
@@ -181,90 +186,93 @@ fn a_purge_deletes_expired_keys() {
     }
 }
 
-/// Each page is asked for on a new connection, as a pool may do it.
+/// Each page is requested on a new connection, as a connection pool might do.
 #[test]
-fn a_scan_has_every_key_once() {
-    let testnet = Testnet::up_with_partitions(1, 19_650, 4);
-    let door = Door::open(&testnet, &[]);
+fn scan_returns_every_key_once_across_connections() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 19_650, 4);
+    let gateway = RedisGatewayProcess::open(&testnet, &[]);
     let mut missing: BTreeSet<String> = (0..200).map(|number| format!("k{number}")).collect();
-    door.client()
-        .ask(&missing.iter().fold("MSET".into(), |line: String, key| line + " " + key + " v"));
+    gateway
+        .client()
+        .command(&missing.iter().fold("MSET".into(), |line: String, key| line + " " + key + " v"));
     let mut cursor = "0".to_owned();
     loop {
-        let page = door.client().ask(&format!("SCAN {cursor}"));
-        let words: Vec<&str> = page.split(' ').collect();
-        assert!(words[3..].iter().all(|key| missing.remove(*key)), "{page}");
-        cursor = words[1].to_owned();
+        let page = gateway.client().command(&format!("SCAN {cursor}"));
+        let fragments: Vec<&str> = page.split(' ').collect();
+        assert!(fragments[3..].iter().all(|key| missing.remove(*key)), "{page}");
+        cursor = fragments[1].to_owned();
         if cursor == "0" {
             break;
         }
     }
     assert!(missing.is_empty(), "{missing:?}");
-    door.client().check(&[("DBSIZE", ":200"), ("FLUSHDB", "+OK"), ("RANDOMKEY", "$-1")]);
+    gateway.client().check(&[("DBSIZE", ":200"), ("FLUSHDB", "+OK"), ("RANDOMKEY", "$-1")]);
 }
 
-/// A pipeline longer than the sockets' buffers is answered. What is past a limit ends one command or one connection.
+/// Also checks that a pipeline larger than the socket buffers completes.
 #[test]
-fn limits_hold() {
-    let testnet = Testnet::up_with_partitions(1, 19_660, 16);
-    let door = Door::open(&testnet, &["strong"]);
+fn exceeding_a_limit_fails_only_that_command_or_connection() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 19_660, 16);
+    let gateway = RedisGatewayProcess::open(&testnet, &["strong"]);
     let large = "v".repeat(1 << 20);
-    let mut client = door.client();
+    let mut client = gateway.client();
     client.check(&[(format!("ECHO {large}").as_str(), "vvv…"); 24]);
     let many: String = (0..1001).map(|number| format!(" {number}")).collect();
     client.check(&[
         (&format!("SET k {large}"), "+OK"),
         (&format!("HSET h a {large} b {large}"), "-ERR ATOLL…"),
-        (&format!("SADD s{many}"), "-ERR ATOLL a key holds at most 1000…"),
+        (&format!("SADD s{many}"), "-ERR ATOLL a key can hold at most 1000…"),
         ("SRANDMEMBER s -9999999999", "-ERR ATOLL at most…"),
         ("A\r\n+OK", "-ERR unknown command 'A  +OK'…"),
         ("SELECT 1", "+OK"),
-        (&format!("WATCH{many}"), "-ERR ATOLL in a strong bucket…"),
+        (&format!("WATCH{many}"), "-ERR ATOLL a command or transaction in a strong bucket…"),
         ("MULTI", "+OK"),
     ]);
     client.check(&[("PING", "+QUEUED"); 1000]);
-    client.check(&[("PING", "-ERR ATOLL a transaction has at most…"), ("EXEC", "-EXECABORT…")]);
-    for (mut client, line, why) in [
-        (door.client(), format!("MGET{}", " k".repeat(100)), "more than 64 MiB"),
-        (door.client(), format!("SET k v{large}"), "invalid bulk length"),
-        (door.stranger(), format!("AUTH {}", &large[..100_000]), "NOAUTH"),
+    client
+        .check(&[("PING", "-ERR ATOLL a transaction can have at most…"), ("EXEC", "-EXECABORT…")]);
+    for (mut client, line, reason) in [
+        (gateway.client(), format!("MGET{}", " k".repeat(100)), "more than 64 MiB"),
+        (gateway.client(), format!("SET k v{large}"), "invalid bulk length"),
+        (gateway.unauthenticated_client(), format!("AUTH {}", &large[..100_000]), "NOAUTH"),
     ] {
-        assert!(client.ask(&line).contains(why), "{why}");
-        assert_eq!(client.0.read(&mut [0]).unwrap_or(0), 0, "{why}: the connection ends");
+        assert!(client.command(&line).contains(reason), "{reason}");
+        assert_eq!(client.0.read(&mut [0]).unwrap_or(0), 0, "{reason}: the connection ends");
     }
-    door.client().check(&[("STRLEN k", ":1048576")]);
+    gateway.client().check(&[("STRLEN k", ":1048576")]);
 }
 
-/// All commands of one read ran before any reply was sent, so a short pipeline of large GETs ended its connection.
+/// Regression test: all buffered commands ran before any reply was sent, so a short pipeline of
+/// large GETs closed its connection.
 #[test]
 fn replies_of_a_pipeline_may_exceed_the_budget() {
-    let testnet = Testnet::shared(1);
-    let door = Door::open(testnet, &[]);
+    let testnet = ProcessTestnet::shared(1);
+    let gateway = RedisGatewayProcess::open(testnet, &[]);
     let large = "v".repeat(256 << 10);
-    let mut client = door.client();
+    let mut client = gateway.client();
     client.check(&[(&format!("SET large {large}"), "+OK")]);
     client.send(["GET large"; 300]);
     client.0.get_ref().shutdown(Shutdown::Write).expect("a socket");
     assert!((0..300).all(|_| client.reply() == large));
 }
 
-/// `atoll serve --redis`, and a token that may do everything.
-struct Door {
+/// An `atoll serve --redis` process and a token with all permissions.
+struct RedisGatewayProcess {
     process: Child,
     address: String,
     token: String,
 }
 
-struct Client(BufReader<TcpStream>);
+struct RedisTestClient(BufReader<TcpStream>);
 
-impl Door {
+impl RedisGatewayProcess {
     /// Database 0 is the default. The others are buckets of these kinds, named after them.
-    fn open(testnet: &Testnet, kinds: &[&str]) -> Door {
+    fn open(testnet: &ProcessTestnet, kinds: &[&str]) -> RedisGatewayProcess {
         for kind in kinds {
             testnet.create_bucket(kind, kind);
         }
         let name = rand::random::<u64>().to_string();
-        let token = token(testnet, &[&name, "--may", "manage", "--use", "timeout 30s"]);
+        let token = token(testnet, &[&name, "--allow", "manage", "--use", "timeout 30s"]);
         let databases = [&["redis"], kinds].concat().join(",");
         let serve = ["serve", "--redis", "127.0.0.1:0", "--databases", &databases, "-o", "plain"];
         let mut process = testnet.command(&serve).stdout(Stdio::piped()).spawn().expect("it runs");
@@ -272,43 +280,45 @@ impl Door {
         BufReader::new(process.stdout.as_mut().expect("piped"))
             .read_line(&mut url)
             .expect("a line");
-        Door { process, address: url.trim().replace("redis://", ""), token }
+        RedisGatewayProcess { process, address: url.trim().replace("redis://", ""), token }
     }
 
-    fn stranger(&self) -> Client {
+    fn unauthenticated_client(&self) -> RedisTestClient {
         let socket = TcpStream::connect(&self.address).expect("it listens");
         socket.set_read_timeout(Some(Duration::from_secs(120))).expect("a socket");
         socket.set_write_timeout(Some(Duration::from_secs(120))).expect("a socket");
-        Client(BufReader::new(socket))
+        RedisTestClient(BufReader::new(socket))
     }
 
-    fn client(&self) -> Client {
-        let mut client = self.stranger();
+    fn client(&self) -> RedisTestClient {
+        let mut client = self.unauthenticated_client();
         client.check(&[(&format!("AUTH {}", self.token), "+OK")]);
         client
     }
 }
 
-impl Drop for Door {
+impl Drop for RedisGatewayProcess {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-impl Client {
-    /// Sends all commands as one pipeline, then compares the replies. `…` stands for any ending.
+impl RedisTestClient {
+    /// Sends all commands as one pipeline, then compares the replies. A trailing `…` matches any
+    /// suffix.
     #[track_caller]
     fn check(&mut self, script: &[(&str, &str)]) {
         self.send(script.iter().map(|(line, _)| *line));
         for (line, expected) in script {
             let reply = self.reply();
-            let begins = expected.strip_suffix('…').is_some_and(|start| reply.starts_with(start));
-            assert!(begins || reply == *expected, "{line:.60}: {reply:.300}, not {expected}");
+            let has_prefix =
+                expected.strip_suffix('…').is_some_and(|start| reply.starts_with(start));
+            assert!(has_prefix || reply == *expected, "{line:.60}: {reply:.300}, not {expected}");
         }
     }
 
-    fn ask(&mut self, line: &str) -> String {
+    fn command(&mut self, line: &str) -> String {
         self.send([line]);
         self.reply()
     }
@@ -317,12 +327,14 @@ impl Client {
         let mut bytes = String::new();
         for line in lines {
             bytes += &format!("*{}\r\n", line.split(' ').count());
-            bytes.extend(line.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())));
+            bytes.extend(
+                line.split(' ').map(|fragment| format!("${}\r\n{fragment}\r\n", fragment.len())),
+            );
         }
-        self.0.get_mut().write_all(bytes.as_bytes()).expect("the door reads");
+        self.0.get_mut().write_all(bytes.as_bytes()).expect("the gateway reads");
     }
 
-    /// The lines of a reply with spaces between them, without the lengths of bulk strings.
+    /// Reads a reply and joins its lines with spaces, omitting the lengths of bulk strings.
     fn reply(&mut self) -> String {
         let head = self.line();
         let items = match (&head[..1], head[1..].parse::<usize>()) {
@@ -339,6 +351,6 @@ impl Client {
     }
 }
 
-fn token(testnet: &Testnet, arguments: &[&str]) -> String {
+fn token(testnet: &ProcessTestnet, arguments: &[&str]) -> String {
     testnet.ok(&[&["serve", "token", "create"], arguments].concat()).trim().to_owned()
 }

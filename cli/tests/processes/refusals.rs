@@ -1,10 +1,10 @@
-//! What bad input gets: the exit code, and the rule by name.
+//! Exit codes and error messages for invalid input.
 
-use crate::testnet::Testnet;
+use crate::testnet::ProcessTestnet;
 
 #[test]
-fn bad_input_is_refused_by_name() {
-    let testnet = Testnet::up(4, 23_400);
+fn invalid_input_is_rejected_with_the_violated_rule() {
+    let testnet = ProcessTestnet::up(4, 23_400);
     let long_key = "k".repeat(1025);
     let cases: &[(&[&str], i32, &str)] = &[
         (&["put", "k", "v", "-n", "0"], 2, "n"),
@@ -25,7 +25,7 @@ fn bad_input_is_refused_by_name() {
         (&["put", "k", "v", "--context", "abc"], 2, "context"),
         (&["get", &long_key], 2, "1025"),
         (&["get", ""], 2, "empty"),
-        (&["get", "nobody-wrote-this"], 3, "never written"),
+        (&["get", "missing-key"], 3, "never written"),
         (&["get", "k", "--via", "n9"], 2, "its nodes are n1"),
         (&["get", "k", "--cluster", "elsewhere"], 2, "elsewhere"),
         (&["debug", "dump", "99999", "--node", "n1"], 2, "0 to 1023"),
@@ -35,19 +35,18 @@ fn bad_input_is_refused_by_name() {
         (&["repair", "run", "1024"], 2, "0 to 1023"),
         (&["repair", "run", "all"], 2, "all"),
     ];
-    for (arguments, code, word) in cases {
+    for (arguments, code, fragment) in cases {
         let ran = testnet.run(arguments);
         assert_eq!(ran.code, *code, "atoll {}: {ran:?}", arguments.join(" "));
-        assert!(ran.stderr.contains(word), "{:?} does not speak of {word}", ran.stderr);
+        assert!(ran.stderr.contains(fragment), "{:?} does not mention {fragment}", ran.stderr);
         assert!(ran.stdout.is_empty(), "an error belongs on stderr: {ran:?}");
     }
 }
 
-/// A context of another key, or of another cluster, is named as that.
 #[test]
-fn a_context_belongs_to_its_key_and_cluster() {
-    let (here, there) = (Testnet::up(1, 23_420), Testnet::up(1, 23_440));
-    let context = |testnet: &Testnet, key: &str| {
+fn context_of_another_key_or_cluster_is_rejected() {
+    let (here, there) = (ProcessTestnet::up(1, 23_420), ProcessTestnet::up(1, 23_440));
+    let context = |testnet: &ProcessTestnet, key: &str| {
         let line = testnet.ok(&["put", key, "v", "-o", "plain"]);
         line.trim().split('\t').nth(1).expect("dot, tab, context").to_owned()
     };
@@ -61,10 +60,9 @@ fn a_context_belongs_to_its_key_and_cluster() {
     assert!(here.ok(&["get", "a"]).contains('v'));
 }
 
-/// A cluster that is down is exit 4 with the addresses that were tried.
 #[test]
-fn a_cluster_that_is_down_is_exit_4() {
-    let testnet = Testnet::up(2, 23_700);
+fn unreachable_cluster_exits_4_and_lists_the_addresses() {
+    let testnet = ProcessTestnet::up(2, 23_700);
     testnet.ok(&["testnet", "kill", "--all"]);
     for arguments in [&["get", "k"][..], &["bench", "run", "--for", "1s"][..]] {
         let ran = testnet.run(arguments);
@@ -73,17 +71,19 @@ fn a_cluster_that_is_down_is_exit_4() {
     }
 }
 
-/// Values of the greatest length pass, a byte more does not.
 #[test]
-fn the_value_limit_is_exact() {
-    let testnet = Testnet::shared(3);
+fn largest_value_is_accepted_and_one_more_byte_is_rejected() {
+    let testnet = ProcessTestnet::shared(3);
     let put = |bytes: usize| {
-        let file = testnet.folder().join("value");
+        let file = testnet.dir().join("value");
         std::fs::write(&file, vec![b'v'; bytes]).expect("writable");
         let status = std::process::Command::new(env!("CARGO_BIN_EXE_atoll"))
             .args(["put", "big", "-", "-w", "all", "--timeout", "20s"])
-            .env("ATOLL_HOME", testnet.folder().parent().and_then(|p| p.parent()).expect("home"))
-            .stdin(std::fs::File::open(&file).expect("there"))
+            .env(
+                "ATOLL_HOME",
+                testnet.dir().parent().and_then(|p| p.parent()).expect("state directory"),
+            )
+            .stdin(std::fs::File::open(&file).expect("the file exists"))
             .output()
             .expect("runs");
         (status.status.code(), String::from_utf8_lossy(&status.stderr).into_owned())

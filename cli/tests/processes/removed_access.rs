@@ -9,32 +9,32 @@ use serde_json::{Value, json};
 
 use crate::{
     positions::Follower,
-    testnet::{Ran, Testnet},
+    testnet::{CommandOutput, ProcessTestnet},
 };
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("the path is UTF-8")
 }
 
-/// Issues a certificate for ann into a new folder, and returns her profile.
-fn issue(testnet: &Testnet, folder: &str) -> PathBuf {
-    let (cluster, out) = (testnet.folder(), testnet.folder().join(folder));
+/// Issues a certificate for ann into a new directory, and returns her profile.
+fn issue(testnet: &ProcessTestnet, dir: &str) -> PathBuf {
+    let (cluster, out) = (testnet.dir(), testnet.dir().join(dir));
     testnet.ok(&["cluster", "client-cert", text(&cluster), "--name", "ann", "--out", text(&out)]);
     out.join("profile.toml")
 }
 
-fn put(testnet: &Testnet, profile: &Path) -> Ran {
+fn put(testnet: &ProcessTestnet, profile: &Path) -> CommandOutput {
     testnet.run(&["put", "a", "b", "--cluster", text(profile)])
 }
 
 #[track_caller]
-fn assert_fails(ran: Ran, reason: &str) {
+fn assert_fails(ran: CommandOutput, reason: &str) {
     assert!(ran.code != 0 && ran.stderr.contains(reason), "{ran:?}");
 }
 
-/// Deletes the removal records in a folder, and returns one of them with its contents.
-fn take_record(folder: &Path) -> Option<(PathBuf, Vec<u8>)> {
-    let mut files = fs::read_dir(folder).expect("a folder").map(|it| it.expect("an entry").path());
+/// Deletes the removal record in a directory, and returns its path and contents.
+fn take_record(dir: &Path) -> Option<(PathBuf, Vec<u8>)> {
+    let mut files = fs::read_dir(dir).expect("a folder").map(|it| it.expect("an entry").path());
     let record =
         files.find(|it| text(it).contains("/removed-access-") && it.extension().is_none())?;
     let contents = fs::read(&record).expect("it is readable");
@@ -44,14 +44,14 @@ fn take_record(folder: &Path) -> Option<(PathBuf, Vec<u8>)> {
 
 #[test]
 fn restore_keeps_a_later_revocation_or_suspends_users() {
-    let testnet = Testnet::up_with_partitions(1, 21_700, 8);
-    let (folder, node) = (testnet.folder(), testnet.node_config(1).with_file_name(""));
-    let (old, backup) = (issue(&testnet, "old"), folder.join("backup"));
+    let testnet = ProcessTestnet::up_with_partitions(1, 21_700, 8);
+    let (dir, node) = (testnet.dir(), testnet.node_config(1).with_file_name(""));
+    let (old, backup) = (issue(&testnet, "old"), dir.join("backup"));
     testnet.ok(&["cluster", "backup", text(&backup)]);
     assert_fails(testnet.run(&["cluster", "revoke", "anne"]), "nothing was revoked");
     testnet.ok(&["cluster", "revoke", "ann"]);
     assert_fails(put(&testnet, &old), "revoked");
-    take_record(&folder).expect("the revocation was recorded");
+    take_record(&dir).expect("the revocation was recorded");
     let new = issue(&testnet, "new"); // learns of the revocation from the cluster
     assert_eq!(put(&testnet, &new).code, 0);
     let restore = |options: &[&str]| {
@@ -62,18 +62,18 @@ fn restore_keeps_a_later_revocation_or_suspends_users() {
     };
     let stop_and_take_records = || {
         testnet.ok(&["testnet", "down"]);
-        take_record(&folder);
+        take_record(&dir);
         take_record(&node).expect("the node keeps a record")
     };
 
-    // Only the data that is set aside knows of the revocation.
+    // Only the data that is set aside contains the revocation.
     stop_and_take_records();
     assert_eq!(restore(&[]), json!([false, ["ann"]]));
     testnet.ok(&["testnet", "up"]);
     assert_fails(put(&testnet, &old), "revoked");
     assert_eq!(put(&testnet, &new).code, 0);
 
-    // Nothing knows of it.
+    // The revocation is not stored anywhere.
     let (record, contents) = stop_and_take_records();
     fs::remove_dir_all(node.join("data")).expect("the node is stopped");
     assert_eq!(restore(&[]), json!([true, []]));
@@ -88,7 +88,7 @@ fn restore_keeps_a_later_revocation_or_suspends_users() {
     testnet.ok(&["testnet", "up"]);
     assert_fails(put(&testnet, &old), "revoked");
 
-    // Only a record knows of it.
+    // Only a removal record contains the revocation.
     testnet.ok(&["testnet", "down"]);
     fs::remove_dir_all(node.join("data")).expect("the node is stopped");
     assert_eq!(restore(&["--confirm-grants"]), json!([false, ["ann"]]));
@@ -96,7 +96,7 @@ fn restore_keeps_a_later_revocation_or_suspends_users() {
 
 #[test]
 fn revoke_fails_while_a_node_has_not_applied_it() {
-    let testnet = Testnet::up_with_partitions(3, 21_720, 8);
+    let testnet = ProcessTestnet::up_with_partitions(3, 21_720, 8);
     let ann = issue(&testnet, "ann");
     testnet.ok(&["testnet", "stop", "n3"]);
     let ran = testnet.run(&["cluster", "revoke", "ann"]);
@@ -105,16 +105,16 @@ fn revoke_fails_while_a_node_has_not_applied_it() {
     assert_fails(put(&testnet, &ann), "revoked");
 
     testnet.until_healthy();
-    let said = testnet.ok(&["cluster", "revoke", "n3"]);
-    assert!(said.contains("done: revoke n3, applied on n1, n2"), "{said}");
+    let output = testnet.ok(&["cluster", "revoke", "n3"]);
+    assert!(output.contains("done: revoke n3, applied on n1, n2"), "{output}");
     assert_ne!(testnet.run(&["put", "k", "v", "-w", "all", "--strict"]).code, 0);
-    testnet.ok(&["cluster", "renew", text(&testnet.folder()), "n3", "--new-keys"]);
+    testnet.ok(&["cluster", "renew", text(&testnet.dir()), "n3", "--new-keys"]);
     testnet.until_ok(&["put", "k", "v", "-w", "all", "--strict"]);
 }
 
 #[test]
 fn followers_exit_when_their_access_is_removed() {
-    let testnet = Testnet::up_with_partitions(1, 21_740, 8);
+    let testnet = ProcessTestnet::up_with_partitions(1, 21_740, 8);
     let ann = issue(&testnet, "ann");
     testnet.create_bucket("logs", "strong");
     testnet.until_ok(&["log", "append", "jobs", "first", "--bucket", "logs"]);

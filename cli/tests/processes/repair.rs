@@ -1,14 +1,14 @@
-//! `atoll repair`: real nodes compare and mend, and say so.
+//! Tests of `atoll repair` on real nodes.
 
 use serde_json::Value;
 
-use crate::testnet::{Testnet, until};
+use crate::testnet::{ProcessTestnet, until};
 
-/// Writes that only one owner took part in are brought to the others by comparing, and by nobody reading them. Status tells
-/// how many keys were mended, and when all last agreed; a node that does not answer is named.
+/// Writes to a single owner reach the others through anti-entropy alone. The status reports the
+/// repaired keys, the lag and any unreachable node.
 #[test]
-fn owners_of_real_nodes_agree() {
-    let testnet = Testnet::up(3, 24_120);
+fn repair_converges_owners_and_reports_its_status() {
+    let testnet = ProcessTestnet::up(3, 24_120);
     let json = |arguments: &[&str]| -> Value {
         let all = [arguments, &["-o", "json"]].concat();
         serde_json::from_str(&testnet.ok(&all)).expect("JSON")
@@ -16,14 +16,14 @@ fn owners_of_real_nodes_agree() {
     for number in 0..20 {
         testnet.ok(&["put", &format!("k{number}"), "v", "-n", "1"]);
     }
-    let place = json(&["ring", "lookup", "k7"]);
-    let partition = place["partition"].to_string();
+    let placement = json(&["ring", "lookup", "k7"]);
+    let partition = placement["partition"].to_string();
     let ran = json(&["repair", "run", &partition]);
     assert_eq!(ran["schema"], "atoll.repair-run/v1");
     assert_eq!((&ran["partitions"], &ran["compared"]), (&1.into(), &1.into()), "{ran}");
     let all = testnet.ok(&["repair", "run"]);
     assert!(all.starts_with("compared 1024 of 1024 partitions"), "{all}");
-    for owner in place["owners"].as_array().expect("three owners") {
+    for owner in placement["owners"].as_array().expect("three owners") {
         let owner = owner.as_str().expect("a name");
         let dump = json(&["debug", "dump", &partition, "--node", owner]);
         assert_eq!(dump["rows"][0]["key"], "k7", "{owner}: {dump}");
@@ -31,14 +31,14 @@ fn owners_of_real_nodes_agree() {
     let status = json(&["repair", "status"]);
     assert_eq!(status["schema"], "atoll.repair/v1");
     assert_eq!(status["partitions"].as_array().map(Vec::len), Some(1024));
-    until("all partitions were compared lately", || {
+    until("all partitions were compared recently", || {
         json(&["repair", "status"])["lag_ms"].as_u64().is_some_and(|lag| lag <= 12_000)
     });
-    let mended = status["keys_repaired"].as_u64().expect("a number");
-    assert!((20..=120).contains(&mended), "{mended}"); // each of 20 keys lacked on two owners
+    let repaired = status["keys_repaired"].as_u64().expect("a number");
+    assert!((20..=120).contains(&repaired), "{repaired}"); // each of 20 keys was missing on two owners
     let table = testnet.ok(&["repair", "status"]);
     assert!(table.contains("every partition compared within"), "{table}");
-    assert!(table.contains("partitions are equal on all owners and always were"), "{table}");
+    assert!(table.contains("partitions are in sync and never needed repair"), "{table}");
 
     testnet.ok(&["testnet", "kill", "n3"]);
     let degraded = testnet.run(&["repair", "run", &partition, "--timeout", "2s"]);

@@ -1,20 +1,20 @@
-//! Whom a command means, and what scripts are told: selectors, `env`, and the logs of all nodes as one.
+//! Node selectors, `testnet env` and merged logs.
 
 use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::testnet::Testnet;
+use crate::testnet::ProcessTestnet;
 
-/// Words instead of names lead to the same nodes each time, every command says to whom, and whoever means nobody is refused
+/// Each command reports the nodes that it selected. A selector that matches no node is rejected
 /// before anything is done.
 #[test]
-fn words_for_nodes() {
-    let testnet = Testnet::up(3, 32_000);
+fn selectors_resolve_to_the_expected_nodes() {
+    let testnet = ProcessTestnet::up(3, 32_000);
     let nodes = |arguments: &[&str]| -> (Value, Value) {
         let all = [&["testnet"], arguments, &["-o", "json"]].concat();
         let document: Value = serde_json::from_str(&testnet.ok(&all)).expect("JSON");
-        assert_eq!(document["deed"], arguments[0], "{document}");
+        assert_eq!(document["action"], arguments[0], "{document}");
         (document["nodes"].clone(), document["seed"].clone())
     };
     assert_eq!(nodes(&["pause", "minority"]), (json!(["n3"]), Value::Null));
@@ -23,32 +23,36 @@ fn words_for_nodes() {
     let list: Value =
         serde_json::from_str(&testnet.ok(&["testnet", "ls", "-o", "json"])).expect("JSON");
     let listed = &list["testnets"][0];
-    assert_eq!((&listed["running"], &listed["paused"]), (&json!(1), &json!(2)), "they do nothing");
+    assert_eq!(
+        (&listed["running"], &listed["paused"]),
+        (&json!(1), &json!(2)),
+        "paused nodes do not count as running"
+    );
     assert_eq!(nodes(&["resume", "zone:z1"]).0, json!(["n1", "n2", "n3"]));
 
-    // one copy has one owner, and that is who is meant
+    // with one replica, the selector matches exactly one owner
     testnet.ok(&["bucket", "create", "carts", "--kind", "register", "--n", "1"]);
-    let place = testnet.ok(&["ring", "lookup", "cart:7", "--bucket", "carts", "-o", "json"]);
-    let place: Value = serde_json::from_str(&place).expect("JSON");
+    let placement = testnet.ok(&["ring", "lookup", "cart:7", "--bucket", "carts", "-o", "json"]);
+    let placement: Value = serde_json::from_str(&placement).expect("JSON");
     let stopped = nodes(&["stop", "owners-of:cart:7", "--bucket", "carts"]).0;
-    assert_eq!((&stopped, stopped.as_array().map(Vec::len)), (&place["owners"], Some(1)));
+    assert_eq!((&stopped, stopped.as_array().map(Vec::len)), (&placement["owners"], Some(1)));
     nodes(&["start", "--all"]);
 
-    let (by_chance, seed) = nodes(&["restart", "--random", "2"]);
-    assert_eq!(by_chance.as_array().map(Vec::len), Some(2));
+    let (random_nodes, seed) = nodes(&["restart", "--random", "2"]);
+    assert_eq!(random_nodes.as_array().map(Vec::len), Some(2));
     let seed = seed.to_string();
     let killed = testnet.run(&["testnet", "kill", "--random", "2", "--seed", &seed]);
-    for node in by_chance.as_array().expect("two") {
-        let said = format!("{} ", node.as_str().expect("a name"));
-        assert!(killed.stderr.contains(&said) && killed.stderr.contains("killed"), "{killed:?}");
+    for node in random_nodes.as_array().expect("two") {
+        let output = format!("{} ", node.as_str().expect("a name"));
+        assert!(killed.stderr.contains(&output) && killed.stderr.contains("killed"), "{killed:?}");
     }
     assert!(killed.stderr.contains(&format!("--seed {seed}")), "{killed:?}");
 
-    for (arguments, words) in [
+    for (arguments, fragments) in [
         (&["kill", "n9"][..], "it has n1 to n3"),
         (&["kill", "zone:z9"], "it has z1"),
         (&["kill", "n1", "rack:1"], "owners-of:KEY"),
-        (&["kill", "--random", "4"], "--random 3 at most"),
+        (&["kill", "--random", "4"], "--random 3 or less"),
         (&["kill", "--random", "n1"], "n1 --random"),
         (&["kill", "n1", "--all"], "cannot be used with"),
         (&["kill", "n1", "--seed", "7"], "add --random"),
@@ -57,23 +61,23 @@ fn words_for_nodes() {
     ] {
         let refused = testnet.run(&[&["testnet"], arguments].concat());
         assert_eq!(refused.code, 2, "{arguments:?}: {refused:?}");
-        assert!(refused.stderr.contains(words), "{arguments:?}: {refused:?}");
+        assert!(refused.stderr.contains(fragments), "{arguments:?}: {refused:?}");
     }
     let status = testnet.run(&["testnet", "status", "-o", "json"]).stdout;
-    assert_eq!(status.matches("\"dead\"").count(), 2, "nobody else was killed: {status}");
+    assert_eq!(status.matches("\"dead\"").count(), 2, "no other node was killed: {status}");
 
-    a_shell_that_was_told(&testnet);
-    one_time_line(&testnet);
+    check_env(&testnet);
+    check_merged_logs(&testnet);
 }
 
-/// `eval "$(atoll testnet env)"` makes a shell speak to this testnet, wherever its home is.
-fn a_shell_that_was_told(testnet: &Testnet) {
+/// Checks that `eval "$(atoll testnet env)"` selects this testnet even without `ATOLL_HOME`.
+fn check_env(testnet: &ProcessTestnet) {
     let script = r#"eval "$("$PROGRAM" testnet env)"; unset ATOLL_HOME
         echo "$ATOLL_TESTNET|$ATOLL_NODES|$(echo $ATOLL_NODES_RUNNING | wc -w)|$ATOLL_N2_ADDRESS"
         "$PROGRAM" put told yes --blind -w 1 >&2; "$PROGRAM" get told -r 1 -o plain"#;
     let mut shell = Command::new("sh");
     shell.args(["-c", script]).env("PROGRAM", env!("CARGO_BIN_EXE_atoll"));
-    shell.env("ATOLL_HOME", testnet.folder().join("../..")).env_remove("ATOLL_CLUSTER");
+    shell.env("ATOLL_HOME", testnet.dir().join("../..")).env_remove("ATOLL_CLUSTER");
     let output = shell.env_remove("ATOLL_TESTNET").output().expect("a shell");
     let printed = String::from_utf8_lossy(&output.stdout);
     assert_eq!(printed.lines().next(), Some("dev|n1 n2 n3|1|127.0.0.1:32001"), "{output:?}");
@@ -83,8 +87,8 @@ fn a_shell_that_was_told(testnet: &Testnet) {
     assert_eq!(document["nodes"][2]["address"], "127.0.0.1:32002", "{document}");
 }
 
-/// Lines of all nodes, in the order of their times.
-fn one_time_line(testnet: &Testnet) {
+/// Checks that the merged logs contain all nodes in chronological order.
+fn check_merged_logs(testnet: &ProcessTestnet) {
     let merged = testnet.ok(&["testnet", "logs", "--merged"]);
     assert!(merged.lines().count() > 6, "{merged}");
     for node in ["n1", "n2", "n3"] {

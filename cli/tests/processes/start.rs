@@ -1,4 +1,5 @@
-//! What a node refuses to start on: each with the path and the mend, and exit 2, or 10 if its disk is not to be trusted.
+//! Conditions under which a node refuses to start. The error names the path and the fix, and the
+//! exit code is 2, or 10 if the disk cannot be trusted.
 
 use std::{
     fs,
@@ -8,46 +9,46 @@ use std::{
 };
 
 use crate::{
-    lost::journal,
-    testnet::{Testnet, edit},
+    data_loss::journal,
+    testnet::{ProcessTestnet, edit},
 };
 
-fn refuses(testnet: &Testnet, node: u32, code: i32, words: &[&str]) {
+fn assert_start_fails(testnet: &ProcessTestnet, node: u32, code: i32, fragments: &[&str]) {
     let config = testnet.node_config(node);
     let ran = testnet.run(&["node", "run", "--config", config.to_str().expect("plain path")]);
     assert_eq!(ran.code, code, "{ran:?}");
-    for word in words {
-        assert!(ran.stderr.contains(word), "{:?} does not speak of {word}", ran.stderr);
+    for fragment in fragments {
+        assert!(ran.stderr.contains(fragment), "{:?} does not mention {fragment}", ran.stderr);
     }
 }
 
 #[test]
 fn unsafe_or_wrong_settings_are_refused() {
-    let testnet = Testnet::up(3, 24_000);
-    // the directory is in use: this very node is running
-    refuses(&testnet, 1, 2, &["another process", "n1/data"]);
+    let testnet = ProcessTestnet::up(3, 24_000);
+    // the directory is in use by the running node
+    assert_start_fails(&testnet, 1, 2, &["another process", "n1/data"]);
     testnet.ok(&["testnet", "stop", "n1"]);
 
-    let key = testnet.folder().join("n1/node.key");
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("ours");
-    refuses(&testnet, 1, 2, &["node.key", "chmod 600"]);
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("ours");
+    let key = testnet.dir().join("n1/node.key");
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("test-owned resource");
+    assert_start_fails(&testnet, 1, 2, &["node.key", "chmod 600"]);
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("test-owned resource");
 
     let config = testnet.node_config(1);
     edit(&config, "listen", "lisen");
-    refuses(&testnet, 1, 2, &["lisen"]);
+    assert_start_fails(&testnet, 1, 2, &["lisen"]);
     edit(&config, "lisen", "listen");
 
     edit(&config, "node = \"n1\"", "node = \"n2\"");
-    refuses(&testnet, 1, 2, &["not the certificate of n2"]);
+    assert_start_fails(&testnet, 1, 2, &["not the certificate of n2"]);
     edit(&config, "node = \"n2\"", "node = \"n1\"");
 
-    let identity = testnet.folder().join("n1/data/identity");
-    let ours = fs::read_to_string(&identity).expect("ours");
-    fs::remove_file(identity.with_extension("copy")).expect("ours"); // it would repair the edit
-    edit(&identity, "format = ", "format = 99"); // 991, 992: of a build that is not written yet
-    refuses(&testnet, 1, 2, &["data format 99"]);
-    fs::write(&identity, ours).expect("ours");
+    let identity = testnet.dir().join("n1/data/identity");
+    let original_identity = fs::read_to_string(&identity).expect("test-owned resource");
+    fs::remove_file(identity.with_extension("copy")).expect("test-owned resource"); // it would repair the edit
+    edit(&identity, "format = ", "format = 99"); // a format of a future version
+    assert_start_fails(&testnet, 1, 2, &["data format 99"]);
+    fs::write(&identity, original_identity).expect("test-owned resource");
 
     testnet.ok(&["testnet", "start", "n1"]);
 }
@@ -66,16 +67,16 @@ fn snapshot(path: &Path) -> Vec<(PathBuf, u32, SystemTime, Vec<u8>)> {
 
 #[test]
 fn old_data_directory_is_refused_and_left_untouched() {
-    let testnet = Testnet::up_with_partitions(1, 24_010, 16);
-    let folder = tempfile::tempdir().expect("a directory");
-    let (backup, config) = (folder.path().join("backup"), testnet.node_config(1));
+    let testnet = ProcessTestnet::up_with_partitions(1, 24_010, 16);
+    let dir = tempfile::tempdir().expect("a directory");
+    let (backup, config) = (dir.path().join("backup"), testnet.node_config(1));
     let (backup, config) = (backup.to_str().expect("UTF-8"), config.to_str().expect("UTF-8"));
     testnet.ok(&["put", "key", "value"]);
     testnet.ok(&["cluster", "backup", backup]);
     testnet.ok(&["testnet", "stop", "n1"]);
 
     // Opening the directory would create the lock file and remove the permissions of others.
-    let data = testnet.folder().join("n1/data");
+    let data = testnet.dir().join("n1/data");
     fs::remove_file(data.join("lock")).expect("writable");
     fs::set_permissions(&data, fs::Permissions::from_mode(0o755)).expect("writable");
     let run = ["node", "run", "--config", config];
@@ -87,8 +88,8 @@ fn old_data_directory_is_refused_and_left_untouched() {
         for command in commands {
             let ran = testnet.run(command);
             assert_eq!(ran.code, 2, "{ran:?}");
-            for words in [found, "supports only format 6", "move the directory away"] {
-                assert!(ran.stderr.contains(words), "no {words:?} in {ran:?}");
+            for fragments in [found, "supports only format 6", "move the directory away"] {
+                assert!(ran.stderr.contains(fragments), "no {fragments:?} in {ran:?}");
             }
             assert!(snapshot(&data) == before, "{command:?} modified the directory");
         }
@@ -109,13 +110,13 @@ fn old_data_directory_is_refused_and_left_untouched() {
 
 /// `up` used to issue new certificates first, and `start` gave a node without data the new format.
 #[test]
-fn testnet_with_an_old_data_directory_is_refused_as_a_whole() {
-    let testnet = Testnet::up_with_partitions(2, 24_050, 16);
+fn testnet_with_an_old_data_directory_is_refused_entirely() {
+    let testnet = ProcessTestnet::up_with_partitions(2, 24_050, 16);
     testnet.ok(&["testnet", "stop", "--all"]);
-    fs::remove_file(testnet.folder().join("n1/data/identity.copy")).expect("writable");
-    edit(&testnet.folder().join("n1/data/identity"), "format = 6", "format = 4");
-    fs::remove_dir_all(testnet.folder().join("n2/data")).expect("writable");
-    let nodes = || ["n1", "n2"].map(|node| snapshot(&testnet.folder().join(node)));
+    fs::remove_file(testnet.dir().join("n1/data/identity.copy")).expect("writable");
+    edit(&testnet.dir().join("n1/data/identity"), "format = 6", "format = 4");
+    fs::remove_dir_all(testnet.dir().join("n2/data")).expect("writable");
+    let nodes = || ["n1", "n2"].map(|node| snapshot(&testnet.dir().join(node)));
     let before = nodes();
     for command in [&["testnet", "up"][..], &["testnet", "start", "n2"]] {
         let ran = testnet.run(command);
@@ -125,65 +126,67 @@ fn testnet_with_an_old_data_directory_is_refused_as_a_whole() {
     }
 }
 
-/// A journal without its tail opens without a word; our mark outside it tells. A single node has nobody to ask what is
-/// missing, and says what can be done.
+/// A truncated WAL opens without an error, but the durable mark outside it reveals the loss. A
+/// single node has no replica to recover from, so it refuses to start and reports the options.
 #[test]
-fn a_single_node_that_lost_something_does_not_serve() {
-    let testnet = Testnet::up(1, 24_020);
+fn single_node_with_data_loss_refuses_to_start() {
+    let testnet = ProcessTestnet::up(1, 24_020);
     for number in 0..20 {
         testnet.ok(&["put", &format!("k{number}"), "v"]);
     }
     testnet.ok(&["testnet", "kill", "n1"]);
     let journal = journal(&testnet, 1);
-    let bytes = fs::read(&journal).expect("ours");
-    // what was written ends where only zeros follow; take away its last third
+    let bytes = fs::read(&journal).expect("test-owned resource");
+    // the written part ends where only zeros follow; remove its last third
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    fs::write(&journal, &bytes[..used - used / 3]).expect("ours");
+    fs::write(&journal, &bytes[..used - used / 3]).expect("test-owned resource");
     // the engine would otherwise restore the keys from their copy
     let name = journal.file_name().expect("a file").to_string_lossy().replace("log-", "keys-");
-    fs::write(journal.with_file_name(name), b"").expect("ours");
-    refuses(&testnet, 1, 10, &["lost its newest commits", "--first-start"]);
-    refuses(&testnet, 1, 10, &["lost its newest commits"]); // it does not forget
-    fs::remove_dir_all(testnet.folder().join("n1/data")).expect("ours");
-    refuses(&testnet, 1, 10, &["is empty", "--first-start"]);
+    fs::write(journal.with_file_name(name), b"").expect("test-owned resource");
+    assert_start_fails(&testnet, 1, 10, &["lost its newest commits", "--first-start"]);
+    // the loss is still detected on the next start
+    assert_start_fails(&testnet, 1, 10, &["lost its newest commits"]);
+    fs::remove_dir_all(testnet.dir().join("n1/data")).expect("test-owned resource");
+    assert_start_fails(&testnet, 1, 10, &["is empty", "--first-start"]);
 }
 
-/// The directory of a node that runs was copied, and somebody starts the copy: it cannot have the address, and says whose
-/// it is and where the original lies. With another address it is told which one the others know.
+/// The copy cannot bind the address, and the error names the original directory. With another
+/// address, the error names the registered one.
 #[test]
-fn a_copy_of_a_running_node_is_refused() {
-    let testnet = Testnet::up(3, 24_600);
-    let (original, copy) = (testnet.folder().join("n1"), testnet.folder().join("copy"));
-    copy_folder(&original, &copy);
+fn copy_of_a_running_node_refuses_to_start() {
+    let testnet = ProcessTestnet::up(3, 24_600);
+    let (original, copy) = (testnet.dir().join("n1"), testnet.dir().join("copy"));
+    copy_dir(&original, &copy);
     let config = copy.join("node.toml");
-    let text = fs::read_to_string(&config).expect("ours");
-    let inside = |folder: &Path| folder.to_str().expect("plain path").to_owned();
-    fs::write(&config, text.replace(&inside(&original), &inside(&copy))).expect("ours");
+    let text = fs::read_to_string(&config).expect("test-owned resource");
+    let inside = |dir: &Path| dir.to_str().expect("plain path").to_owned();
+    fs::write(&config, text.replace(&inside(&original), &inside(&copy)))
+        .expect("test-owned resource");
     let start = |config: &Path| {
         let ran = testnet.run(&["node", "run", "--config", &inside(config)]);
         assert_eq!(ran.code, 2, "{ran:?}");
         ran.stderr
     };
     let refused = start(&config);
-    for word in ["copy/data is a copy of", "n1/data", "127.0.0.1:24600"] {
-        assert!(refused.contains(word), "{refused:?} does not speak of {word}");
+    for fragment in ["copy/data is a copy of", "n1/data", "127.0.0.1:24600"] {
+        assert!(refused.contains(fragment), "{refused:?} does not mention {fragment}");
     }
     edit(&config, "127.0.0.1:24600", "127.0.0.1:24650");
     let refused = start(&config);
-    for word in ["127.0.0.1:24600", "127.0.0.1:24650", "copy"] {
-        assert!(refused.contains(word), "{refused:?} does not speak of {word}");
+    for fragment in ["127.0.0.1:24600", "127.0.0.1:24650", "copy"] {
+        assert!(refused.contains(fragment), "{refused:?} does not mention {fragment}");
     }
-    assert!(testnet.until_ok(&["status"]).contains("n1"), "nobody was disturbed");
+    assert!(testnet.until_ok(&["status"]).contains("n1"), "the original node is unaffected");
 }
 
-pub fn copy_folder(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("ours");
-    for entry in fs::read_dir(from).expect("ours").flatten() {
+pub fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("test-owned resource");
+    for entry in fs::read_dir(from).expect("test-owned resource").flatten() {
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         if from.is_dir() {
-            copy_folder(&from, &to);
+            copy_dir(&from, &to);
         } else {
-            fs::copy(&from, &to).expect("ours");
+            fs::copy(&from, &to).expect("test-owned resource");
         }
     }
 }

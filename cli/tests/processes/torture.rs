@@ -1,93 +1,96 @@
-//! Everything at once, for a short while.
+//! Short end-to-end runs of `atoll testnet torture`.
 
 use std::fs;
 
-use atoll_check::{Event, read_history, write_event};
+use atoll_check::{HistoryEvent, read_history, write_event};
 use serde_json::Value;
 
-use crate::testnet::Ran;
+use crate::testnet::CommandOutput;
 
-/// `atoll` in a home of its own.
-fn atoll(home: &tempfile::TempDir, arguments: &[&str]) -> Ran {
+/// Runs `atoll` with the given state directory.
+fn atoll(state_dir: &tempfile::TempDir, arguments: &[&str]) -> CommandOutput {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_atoll"));
-    command.args(arguments).env("ATOLL_HOME", home.path()).env_remove("ATOLL_CLUSTER");
+    command.args(arguments).env("ATOLL_HOME", state_dir.path()).env_remove("ATOLL_CLUSTER");
     let output = command.output().expect("the program runs");
-    Ran {
+    CommandOutput {
         code: output.status.code().expect("not killed"),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     }
 }
 
-fn document(ran: &Ran) -> Value {
-    serde_json::from_str(&ran.stdout).unwrap_or_else(|error| panic!("{error}: {ran:?}"))
+fn parse_json(output: &CommandOutput) -> Value {
+    serde_json::from_str(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
-/// Twelve seconds of killing, pausing and stopping three nodes under a load of all kinds: nothing is lost, the history can be
-/// judged again without the cluster, and of the testnet nothing is left. The same history with an answer forged is not
-/// acquitted, and what happened to that key is shown.
+/// Kills, pauses and stops three nodes for 12 s under a mixed workload. No write is lost, the
+/// history can be checked again offline, and the testnet is removed. With a forged response the
+/// check fails and prints the operations on the affected key.
 #[test]
-fn a_short_torture_is_acquitted_and_a_forgery_is_not() {
-    let home = tempfile::tempdir().expect("a directory");
-    let file = home.path().join("torture.jsonl");
+fn short_torture_run_passes_and_forged_history_fails() {
+    let state_dir = tempfile::tempdir().expect("a directory");
+    let file = state_dir.path().join("torture.jsonl");
     let history = file.to_str().expect("plain path");
-    let what = ["testnet", "torture", "--for", "12s", "--seed", "20", "-n", "3"];
-    let how = ["--faults", "kill,pause,stop", "--base-port", "15000", "--history", history];
-    let ran = atoll(&home, &[&what[..], &how, &["-o", "json"]].concat());
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let report = document(&ran);
+    let base_args = ["testnet", "torture", "--for", "12s", "--seed", "20", "-n", "3"];
+    let extra_args = ["--faults", "kill,pause,stop", "--base-port", "15000", "--history", history];
+    let output = atoll(&state_dir, &[&base_args[..], &extra_args, &["-o", "json"]].concat());
+    assert_eq!(output.code, 0, "{output:?}");
+    let report = parse_json(&output);
     let verdict = &report["verdict"];
     assert!(report["clean"] == true && report["lost"] == 0, "{report}");
-    let figures = &verdict["figures"];
-    let figure = |name: &str| figures[name].as_u64().expect("a number");
-    assert!(verdict["is_settled"] == true && figure("acknowledged") > 100, "{report}");
-    assert!(figure("changes") > 50 && figure("puts") > 50 && figure("reads") > 100, "{report}");
+    let stats = &verdict["stats"];
+    let stat = |name: &str| stats[name].as_u64().expect("a number");
+    assert!(verdict["has_final_state"] == true && stat("acknowledged") > 100, "{report}");
+    assert!(stat("changes") > 50 && stat("puts") > 50 && stat("reads") > 100, "{report}");
     let faults = report["faults"].as_object().expect("by kind").values();
     assert!(faults.filter_map(Value::as_u64).sum::<u64>() >= 2, "{report}");
     assert_eq!(verdict["faults"], report["faults"], "{report}");
-    let ls = document(&atoll(&home, &["testnet", "ls", "-o", "json"]));
+    let ls = parse_json(&atoll(&state_dir, &["testnet", "ls", "-o", "json"]));
     assert_eq!(ls["testnets"], Value::Array(Vec::new()), "{ls}");
 
-    let again = atoll(&home, &["testnet", "judge", history, "-o", "json"]);
-    assert_eq!(again.code, 0, "{again:?}");
-    assert_eq!(document(&again)["figures"], *figures);
+    let recheck = atoll(&state_dir, &["testnet", "check", history, "-o", "json"]);
+    assert_eq!(recheck.code, 0, "{recheck:?}");
+    assert_eq!(parse_json(&recheck)["stats"], *stats);
 
     let forged = forge(&file);
-    let told = atoll(&home, &["testnet", "judge", history]);
-    assert_eq!(told.code, 11, "{told:?}");
+    let text_output = atoll(&state_dir, &["testnet", "check", history]);
+    assert_eq!(text_output.code, 11, "{text_output:?}");
     let marked = format!("get {forged}, ");
     let is_marked = |line: &str| line.trim_start().starts_with('>') && line.contains(&marked);
-    assert!(told.stdout.contains("the first of them: key "), "{told:?}");
-    assert!(told.stdout.lines().any(is_marked), "{marked}: {told:?}");
+    assert!(text_output.stdout.contains("first violation: key "), "{text_output:?}");
+    assert!(text_output.stdout.lines().any(is_marked), "{marked}: {text_output:?}");
 }
 
-/// Words that mean nothing, a history that is there, a testnet that is not: refused, before anything is started.
+/// Unknown faults, an existing history file and a missing testnet are rejected before any node
+/// starts.
 #[test]
-fn what_cannot_be_tortured() {
-    let home = tempfile::tempdir().expect("a directory");
-    let file = home.path().join("there.jsonl");
+fn torture_rejects_invalid_arguments_before_starting() {
+    let state_dir = tempfile::tempdir().expect("a directory");
+    let file = state_dir.path().join("there.jsonl");
     fs::write(&file, "evidence").expect("writable");
     let file = file.to_str().expect("plain path");
-    for (arguments, words) in [
+    for (arguments, expected_text) in [
         (["--faults", "kil"], "kill, pause"),
         (["--faults", "none,kill"], "--faults none"),
         (["--history", file], "evidence"),
-        (["--name", "nobody"], "no testnet"),
+        (["--name", "missing"], "no testnet"),
     ] {
-        let ran = atoll(&home, &[&["testnet", "torture"][..], &arguments].concat());
-        assert_eq!(ran.code, 2, "{ran:?}");
-        assert!(ran.stderr.contains(words), "{words}: {ran:?}");
+        let output = atoll(&state_dir, &[&["testnet", "torture"][..], &arguments].concat());
+        assert_eq!(output.code, 2, "{output:?}");
+        assert!(output.stderr.contains(expected_text), "{expected_text}: {output:?}");
     }
-    assert!(!home.path().join("testnets").exists());
+    assert!(!state_dir.path().join("testnets").exists());
 }
 
-/// Some read of a register sees what nobody wrote. Gives its number.
+/// Adds a value that was never written to one register read. Returns the read's operation ID.
 fn forge(file: &std::path::Path) -> u64 {
     let lines = fs::read(file).expect("it was written");
-    let mut events: Vec<Event> =
+    let mut events: Vec<HistoryEvent> =
         read_history(&lines[..]).collect::<Result<_, _>>().expect("a history");
     let forged = events.iter_mut().find_map(|event| match event {
-        Event::End { op, reply: atoll_check::Reply::Found { values, .. }, .. } => {
+        HistoryEvent::End {
+            op, reply: atoll_check::RegisterReply::Found { values, .. }, ..
+        } => {
             values.push((u64::MAX, (1, 0, u64::MAX)));
             Some(*op)
         }
@@ -96,5 +99,5 @@ fn forge(file: &std::path::Path) -> u64 {
     let mut bytes = Vec::new();
     events.iter().for_each(|event| write_event(&mut bytes, event).expect("memory"));
     fs::write(file, bytes).expect("writable");
-    forged.expect("somebody read something")
+    forged.expect("the history contains a successful read")
 }

@@ -1,4 +1,5 @@
-//! Several keys changed as one, logs, and the recipes of `docs/strong.md`, on real processes that die.
+//! Tests transactions, logs and the documented strong-bucket recipes against real node processes
+//! that are killed.
 
 use std::{
     collections::BTreeMap,
@@ -10,19 +11,20 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 
-use crate::testnet::{Testnet, until};
+use crate::testnet::{ProcessTestnet, until};
 
-fn with_buckets(base_port: u16) -> Testnet {
-    let testnet = Testnet::up(3, base_port);
+fn with_buckets(base_port: u16) -> ProcessTestnet {
+    let testnet = ProcessTestnet::up(3, base_port);
     for name in ["bank", "locks", "logs"] {
         testnet.create_bucket(name, "strong");
     }
     testnet
 }
 
-/// Money that changes hands while a node dies and comes back is all there, at every moment and in the end.
+/// The total balance stays constant during concurrent transfers while a node is killed and
+/// restarted.
 #[test]
-fn no_money_is_lost_while_a_node_dies() {
+fn transfers_preserve_total_balance_across_node_crash() {
     let testnet = with_buckets(15_700);
     let transfers = [
         "bench",
@@ -43,7 +45,7 @@ fn no_money_is_lost_while_a_node_dies() {
     let mut command = testnet.command(&transfers);
     let clients = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it runs");
     let last = ["get", "account/0000099", "--bucket", "bank"];
-    until("the accounts are there", || testnet.run(&last).code == 0);
+    until("the accounts exist", || testnet.run(&last).code == 0);
     testnet.ok(&["testnet", "kill", "n2"]);
     testnet.ok(&["testnet", "start", "n2"]);
     let output = clients.wait_with_output().expect("it ran");
@@ -57,7 +59,7 @@ fn no_money_is_lost_while_a_node_dies() {
 
 #[test]
 fn counter_set_and_mget_workloads_send_their_requests() {
-    let testnet = Testnet::up(3, 19_870);
+    let testnet = ProcessTestnet::up(3, 19_870);
     let run = |workload: &str, pace: [&str; 2]| {
         let load = ["bench", "run", "--ops", "200", "--warmup", "0s", "--keys", "64", "-o", "json"];
         let options = ["--timeout", "30s", "--workload", workload];
@@ -74,10 +76,11 @@ fn counter_set_and_mget_workloads_send_their_requests() {
     assert_eq!([get("bench-counter"), get("bench-set")], [0, 0]);
 }
 
-/// Each `atoll tx` is a new process, which has heard of nothing. After its nodes were restarted a key that had often been changed took none of their
-/// transactions any more, for ever: it had forgotten what came long before, and nobody told the process how far the key had come.
+/// Regression test: each `atoll tx` is a new process with no cached revisions. After a restart of
+/// the nodes, a frequently updated key rejected all such transactions permanently, because it had
+/// discarded its old history and the client was never sent the key's current revision.
 #[test]
-fn a_new_process_changes_an_old_key() {
+fn new_client_can_transact_on_often_updated_key_after_restart() {
     let testnet = with_buckets(18_200);
     for number in 0..70 {
         testnet.ok(&["put", "busy", &number.to_string(), "--bucket", "bank"]);
@@ -87,10 +90,11 @@ fn a_new_process_changes_an_old_key() {
     testnet.ok(&["tx", "--bucket", "bank", "-e", "put new 1", "-e", "put busy 70"]);
 }
 
-/// When the number of replicas rises and falls, other nodes come to be the first three owners of a key. They go on with its latest value.
+/// Changing the replication factor changes the first three owners of a key. The new owners must
+/// continue from its latest value.
 #[test]
-fn strong_keys_outlive_changes_of_the_replicas() {
-    let testnet = Testnet::up_with_partitions(5, 17_170, 64);
+fn strong_keys_survive_replication_factor_changes() {
+    let testnet = ProcessTestnet::up_with_partitions(5, 17_170, 64);
     testnet.create_bucket("bank", "strong");
     let count_all = |condition: &str| {
         let lines: Vec<String> = (0..64).map(|key| format!("incr {key} {condition}")).collect();
@@ -103,15 +107,17 @@ fn strong_keys_outlive_changes_of_the_replicas() {
     }
 }
 
-/// Entries have one order, and a reader goes on after a number whose writer has died. What is no transaction is refused.
+/// Log entries are totally ordered, and readers skip a sequence number whose writer crashed.
+/// Invalid transactions are rejected.
 #[test]
-fn a_log_goes_on_without_its_dead() {
+fn log_reader_skips_entry_of_crashed_writer() {
     let testnet = with_buckets(15_800);
     let log = |arguments: &[&str]| {
         testnet.ok(&[&["log"], arguments, &["--bucket", "logs", "-o", "plain"]].concat())
     };
     assert_eq!(log(&["append", "orders", "one"]).trim(), "1");
-    testnet.ok(&["counter", "incr", "orders/last", "--bucket", "logs"]); // got a number, and never came back
+    // simulates a writer that reserved a number and crashed
+    testnet.ok(&["counter", "incr", "orders/last", "--bucket", "logs"]);
     assert_eq!(log(&["append", "orders", "three"]).trim(), "3");
     assert_eq!(log(&["read", "orders"]), "1\tone\n3\tthree\n");
     assert_eq!(log(&["follow", "orders", "--after", "1", "--count", "1"]), "3\tthree\n");
@@ -130,97 +136,106 @@ fn a_log_goes_on_without_its_dead() {
         Some("5")
     );
     let twice = transact(&["put ann 1", "put ann 2"]);
-    assert!(twice.code == 2 && twice.stderr.contains("stands twice"), "{twice:?}");
+    assert!(twice.code == 2 && twice.stderr.contains("appears twice"), "{twice:?}");
 }
 
-/// When the other owners were faster than the coordinator's own disk, the receipt said that it was not asked.
+/// Regression test: when the other owners were faster than the proposer's disk, the receipt listed
+/// the proposer as not contacted.
 #[test]
-fn a_home_with_a_slow_disk_was_asked() {
-    let testnet = Testnet::up_with_faults(3, 17_180);
+fn receipt_lists_proposer_with_slow_disk_as_contacted() {
+    let testnet = ProcessTestnet::up_with_faults(3, 17_180);
     testnet.create_bucket("bank", "strong");
     let put = || testnet.run(&["put", "ann", "1", "--bucket", "bank", "--timeout", "10s"]).stderr;
     let first = put();
-    let home = first.lines().find_map(|line| line.split_once(" coordinated")).expect("a receipt").0;
-    testnet.ok(&["testnet", "fault", "add", "disk-slow", home, "500ms"]);
+    let proposer =
+        first.lines().find_map(|line| line.split_once(" coordinated")).expect("a receipt").0;
+    testnet.ok(&["testnet", "fault", "add", "disk-slow", proposer, "500ms"]);
     let receipt = put();
-    assert!(receipt.contains("linearizable") && !receipt.contains("not asked"), "{receipt}");
+    assert!(receipt.contains("linearizable") && !receipt.contains("not contacted"), "{receipt}");
 }
 
-/// A recipe of `docs/strong.md`, as it is written there: the first one after these words.
+/// Returns the first shell recipe that follows the text `after` in the strong-bucket documentation.
 fn recipe(after: &str) -> String {
     let text = include_str!("../../../docs/strong.md");
-    let text = &text[text.find(after).unwrap_or_else(|| panic!("{after} is not there"))..];
+    let text = &text[text
+        .find(after)
+        .unwrap_or_else(|| panic!("the documentation does not contain {after}"))..];
     let (_, text) = text.split_once("```sh\n").expect("a recipe");
     text.split_once("```").expect("its end").0.to_owned()
 }
 
-/// A shell with a recipe, which finds `atoll` and the testnet. Ends with [`end`].
-fn follow(testnet: &Testnet, folder: &Path, script: &str, arguments: &[&str]) -> Child {
+/// Runs a recipe in a shell that has access to `atoll` and the testnet. Stop it with [`terminate`].
+fn spawn_recipe(testnet: &ProcessTestnet, dir: &Path, script: &str, arguments: &[&str]) -> Child {
     let atoll = testnet.command(&[]);
     let mut shell = Command::new("sh");
-    shell.args(["-c", script, "recipe"]).args(arguments).current_dir(folder);
+    shell.args(["-c", script, "recipe"]).args(arguments).current_dir(dir);
     for (name, value) in atoll.get_envs() {
         match value {
             Some(value) => shell.env(name, value),
             None => shell.env_remove(name),
         };
     }
-    let program = Path::new(atoll.get_program()).parent().expect("a folder");
+    let program = Path::new(atoll.get_program()).parent().expect("a parent directory");
     let path = format!("{}:{}", program.display(), std::env::var("PATH").expect("a path"));
     shell.env("PATH", path).stdin(Stdio::null()).process_group(0);
     shell.spawn().expect("a shell")
 }
 
-/// One leader at a time, and another one when it is gone; a file that follows a key, and is left alone when there is no value.
+/// Leader election yields one leader at a time and fails over. The configuration recipe mirrors a
+/// key to a file and leaves the file unchanged while the key has no value.
 #[test]
-fn leaders_and_files_follow_the_recipes() {
+fn leader_election_and_configuration_recipes_work() {
     let testnet = with_buckets(16_000);
     testnet.create_bucket("settings", "strong");
-    let folder = tempfile::tempdir().expect("a directory");
-    let (leaders, config) = (folder.path().join("leaders"), folder.path().join("app.toml"));
-    std::fs::write(folder.path().join("lead"), "echo $1 >> leaders; exec sleep 1000")
+    let dir = tempfile::tempdir().expect("a directory");
+    let (leaders, config) = (dir.path().join("leaders"), dir.path().join("app.toml"));
+    std::fs::write(dir.path().join("lead"), "echo $1 >> leaders; exec sleep 1000")
         .expect("writable");
     std::fs::write(&config, "port = 80").expect("writable");
 
     let lead = recipe("**Leader election**").replace("--wait", "--wait --ttl 2s");
     let lead = lead.replace("./lead.sh", "sh ./lead \"$1\"");
     let mut candidates: Vec<Child> =
-        ["1", "2"].iter().map(|name| follow(&testnet, folder.path(), &lead, &[name])).collect();
-    let led = || {
+        ["1", "2"].iter().map(|name| spawn_recipe(&testnet, dir.path(), &lead, &[name])).collect();
+    let leader_log = || {
         std::fs::read_to_string(&leaders)
             .unwrap_or_default()
             .lines()
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    until("there is a leader", || led().len() == 1);
-    let first = if led()[0] == "1" { 0 } else { 1 };
-    end(candidates.remove(first));
-    until("there is another one", || led().len() == 2);
-    assert_ne!(led()[0], led()[1]);
-    candidates.into_iter().for_each(end);
+    until("a leader is elected", || leader_log().len() == 1);
+    let first = if leader_log()[0] == "1" { 0 } else { 1 };
+    terminate(candidates.remove(first));
+    until("a second leader is elected", || leader_log().len() == 2);
+    assert_ne!(leader_log()[0], leader_log()[1]);
+    candidates.into_iter().for_each(terminate);
 
-    let script = recipe("**Configuration**").replace("pkill -HUP -x app", "touch told");
-    let program = follow(&testnet, folder.path(), &script, &[]);
+    let script = recipe("**Configuration**").replace("pkill -HUP -x app", "touch notified");
+    let program = spawn_recipe(&testnet, dir.path(), &script, &[]);
     testnet.ok(&["put", "app.toml", "port = 81", "--bucket", "settings"]);
-    until("the program is told", || folder.path().join("told").exists());
+    until("the program is notified", || dir.path().join("notified").exists());
     assert_eq!(std::fs::read_to_string(&config).expect("there"), "port = 81");
     testnet.ok(&["del", "app.toml", "--bucket", "settings"]);
     testnet.ok(&["put", "app.toml", "port = 82", "--bucket", "settings"]);
-    until("it follows", || std::fs::read_to_string(&config).expect("there") == "port = 82");
-    end(program);
+    until("the file is updated", || {
+        std::fs::read_to_string(&config).expect("there") == "port = 82"
+    });
+    terminate(program);
 }
 
-/// Workers that share a queue as the documentation says. Whoever is killed has a successor, no job is lost, and none is done twice.
+/// Runs the documented queue recipe. A killed worker is replaced, and each job is processed exactly
+/// once.
 #[test]
-fn workers_share_a_queue() {
+fn queue_recipe_processes_each_job_once_despite_killed_worker() {
     let testnet = with_buckets(15_900);
-    let folder = tempfile::tempdir().expect("a directory");
-    let work = "#!/bin/sh\natoll put \"done/$1\" \"$2 by $ATOLL_LOCK_TOKEN\" --bucket logs --if-absent || [ $? = 8 ]\n";
-    std::fs::write(folder.path().join("work"), work).expect("writable");
+    let dir = tempfile::tempdir().expect("a directory");
+    let work = "#!/bin/sh\natoll put \"done/$1\" \"$2 by $ATOLL_LOCK_TOKEN\" --bucket logs \
+             --if-absent || [ $? = 8 ]\n";
+    std::fs::write(dir.path().join("work"), work).expect("writable");
     let script =
         recipe("**A queue**").replace("./work", "sh ./work").replace("--wait", "--wait --ttl 2s");
-    let start = |share: u32| follow(&testnet, folder.path(), &script, &[&share.to_string()]);
+    let start = |share: u32| spawn_recipe(&testnet, dir.path(), &script, &[&share.to_string()]);
     let mut workers: Vec<Child> = (0..4).chain([1]).map(start).collect();
     let all = BTreeMap::from_iter((1..=24).map(|n| (n, format!("job {n}"))));
     for job in all.values() {
@@ -233,18 +248,18 @@ fn workers_share_a_queue() {
             .count()
     };
     until("some are done", || done() > 3);
-    end(workers.remove(1)); // there is another one for its share
+    terminate(workers.remove(1)); // a standby worker takes over its shard
     until("all are done", || done() == all.len());
     for (number, job) in &all {
         let found =
             testnet.ok(&["get", &format!("done/{number}"), "--bucket", "logs", "-o", "plain"]);
         assert!(found.contains(&format!("{job} by ")), "{found}");
     }
-    workers.into_iter().for_each(end);
+    workers.into_iter().for_each(terminate);
 }
 
-/// Ends a shell and all that it has started: `atoll lock` hands on what it is told.
-fn end(mut worker: Child) {
+/// Terminates a shell and its children. `atoll lock` forwards the signal to its command.
+fn terminate(mut worker: Child) {
     let group = Pid::from_raw(worker.id().cast_signed()).expect("a process");
     kill_process_group(group, Signal::TERM).expect("it runs");
     worker.wait().expect("it ran");

@@ -1,26 +1,26 @@
-//! `atoll bench`: puts load on a cluster and prints how fast, how often wrong and how stale it was.
+//! `atoll bench`: generates load and reports throughput, latency, errors and staleness.
 //!
-//! The measuring is done by `atoll-bench`. Here each command has a file that reads its settings, and [`mod@print`] says what
-//! came of it.
+//! `atoll-bench` does the measuring. Each subcommand has a module that parses its options, and
+//! [`mod@print`] formats the results.
 
 use std::{future::pending, io::ErrorKind};
 
-use atoll_bench::RunError;
+use atoll_bench::BenchError;
 use clap::Subcommand;
 use futures_util::FutureExt as _;
 
 use crate::{
-    exit::{Exit, Failed},
-    output::Format,
-    receipt::{self, Asked},
+    exit::{CliError, Exit},
+    output::OutputFormat,
+    receipt::{self, RequestClass},
     request::cannot_connect,
 };
 
 mod diff;
 pub mod model;
 mod print;
+mod report_file;
 mod run;
-mod sheet;
 mod show;
 mod sweep;
 mod workload;
@@ -28,29 +28,29 @@ mod workload;
 /// Measure throughput, latency and stale reads.
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Read and write as fast as so many workers can, for a while
+    /// Run a read/write workload against the cluster
     #[command(after_help = run::HELP)]
-    Run(Box<run::RunArgs>),
-    /// Print a saved report again, or draw it
+    Run(Box<run::BenchRunArgs>),
+    /// Print a saved report or render it as a chart
     #[command(after_help = show::HELP)]
-    Show(show::ShowArgs),
+    Show(show::BenchShowArgs),
     /// Run a workload at increasing rates, to choose n, r and w or to test overload
     #[command(after_help = sweep::HELP)]
     Sweep(Box<sweep::SweepArgs>),
-    /// Compare two saved reports, or list the figures of several
+    /// Compare two saved reports, or tabulate the results of several
     #[command(after_help = diff::HELP)]
     Diff(diff::DiffArgs),
-    /// How fresh and how fast reads would be, reckoned from how long messages take
+    /// Predict staleness and latency from message delays
     #[command(after_help = model::HELP)]
     Model(model::ModelArgs),
 }
 
-/// Runs one of them.
+/// Runs a `bench` subcommand.
 pub async fn run(
     command: BenchCommand,
     cluster: Option<&str>,
-    format: Format,
-) -> Result<(), Failed> {
+    format: OutputFormat,
+) -> Result<(), CliError> {
     match command {
         BenchCommand::Run(args) => run::run(*args, cluster, format).boxed_local().await,
         BenchCommand::Show(args) => show::show(&args, format),
@@ -60,35 +60,42 @@ pub async fn run(
     }
 }
 
-/// Done when the user presses Ctrl-C; never, if that cannot be noticed.
+/// Completes when the user presses Ctrl-C. Never completes if the signal handler cannot be
+/// installed.
 async fn interrupt() {
     if tokio::signal::ctrl_c().await.is_err() {
         pending::<()>().await;
     }
 }
 
-/// Why a load did not run, or not to its end.
-pub fn failed(error: RunError) -> Failed {
-    let what = error.to_string();
+/// Converts a benchmark error into a CLI error with an exit code and a hint.
+pub fn to_cli_error(error: BenchError) -> CliError {
+    let message = error.to_string();
     match error {
-        RunError::Settings(_) | RunError::Quorum(_) => Failed::new(Exit::Refused, what),
-        RunError::Connect(error) => cannot_connect(&error, None),
-        RunError::Preload { error, .. } => {
-            Failed::new(receipt::failure(Asked::Write, &error).exit, what)
-                .hint("atoll status; `bench run --no-preload` runs all the same")
+        BenchError::Settings(_) | BenchError::Quorum(_) => CliError::new(Exit::Refused, message),
+        BenchError::Connect(error) => cannot_connect(&error, None),
+        BenchError::Preload { error, .. } => {
+            CliError::new(receipt::failure(RequestClass::Write, &error).exit, message)
+                .hint("check `atoll status`, or skip preloading with `bench run --no-preload`")
         }
-        RunError::History { ref error, .. } => match error.kind() {
-            ErrorKind::AlreadyExists => Failed::new(Exit::Refused, what)
-                .hint("another name; a history is evidence and is not overwritten"),
-            ErrorKind::StorageFull => Failed::new(Exit::Other, what)
-                .hint("a disk with more room: about 300 bytes are written per operation"),
-            _ => Failed::new(Exit::Refused, what),
+        BenchError::History { ref error, .. } => match error.kind() {
+            ErrorKind::AlreadyExists => CliError::new(Exit::Refused, message).hint(
+                "choose another file name; an existing history is evidence and is never \
+                         overwritten",
+            ),
+            ErrorKind::StorageFull => CliError::new(Exit::Other, message).hint(
+                "use a disk with more free space; the history takes about 300 bytes per \
+                         operation",
+            ),
+            _ => CliError::new(Exit::Refused, message),
         },
-        RunError::Verify(ref error) => Failed::new(receipt::failure(Asked::Read, error).exit, what),
-        RunError::NoBucket(ref error) | RunError::Bucket { ref error, .. } => {
-            Failed::new(receipt::failure(Asked::Write, error).exit, what)
+        BenchError::Verify(ref error) => {
+            CliError::new(receipt::failure(RequestClass::Read, error).exit, message)
         }
-        RunError::NoThread(_) => Failed::new(Exit::Other, what),
-        RunError::Interrupted => Failed::new(Exit::Interrupted, what),
+        BenchError::NoBucket(ref error) | BenchError::Bucket { ref error, .. } => {
+            CliError::new(receipt::failure(RequestClass::Write, error).exit, message)
+        }
+        BenchError::NoThread(_) => CliError::new(Exit::Other, message),
+        BenchError::Interrupted => CliError::new(Exit::Interrupted, message),
     }
 }

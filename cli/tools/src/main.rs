@@ -26,18 +26,18 @@ use testnet::TestnetCommand;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Subcommand)]
-enum Command {
-    /// Clusters on this machine: start, stop, kill, watch
+enum ToolsCommand {
+    /// Manage local test clusters and inject faults
     #[command(subcommand)]
     Testnet(TestnetCommand),
     /// Measure throughput and staleness
     #[command(subcommand)]
     Bench(BenchCommand),
     /// Recommend R and W for a latency and staleness target
-    Tune(tune::Args),
-    // `atoll` parses the remaining commands first and hands them over when it needs the tools.
+    Tune(tune::TuneArgs),
+    // `atoll` parses the remaining commands first and forwards them when it needs the tools.
     #[command(subcommand, hide = true)]
-    Cluster(ClusterCommand),
+    Cluster(ToolsClusterCommand),
     #[command(hide = true)]
     Completions(shell::CompletionsArgs),
     #[command(hide = true)]
@@ -45,7 +45,7 @@ enum Command {
 }
 
 #[derive(Subcommand)]
-enum ClusterCommand {
+enum ToolsClusterCommand {
     Restore(RestoreArgs),
 }
 
@@ -53,23 +53,25 @@ fn main() -> ExitCode {
     program::main(run)
 }
 
-async fn run(cli: Cli<Command>) -> exit::Result<()> {
-    if let Command::Testnet(command) = &cli.command
-        && !matches!(command, TestnetCommand::Judge(_))
+async fn run(cli: Cli<ToolsCommand>) -> exit::CliResult<()> {
+    if let ToolsCommand::Testnet(command) = &cli.command
+        && !matches!(command, TestnetCommand::Check(_))
     {
         cli.reject_cluster()?;
     }
     let Cli { output, cluster, command, .. } = cli;
     let cluster = cluster.as_deref();
     match command {
-        Command::Testnet(command) => testnet::run(command, cluster, output).boxed_local().await,
-        Command::Bench(command) => bench::run(command, cluster, output).boxed_local().await,
-        Command::Tune(args) => tune::run(args, cluster, output).boxed_local().await,
-        Command::Cluster(ClusterCommand::Restore(args)) => {
+        ToolsCommand::Testnet(command) => {
+            testnet::run(command, cluster, output).boxed_local().await
+        }
+        ToolsCommand::Bench(command) => bench::run(command, cluster, output).boxed_local().await,
+        ToolsCommand::Tune(args) => tune::run(args, cluster, output).boxed_local().await,
+        ToolsCommand::Cluster(ToolsClusterCommand::Restore(args)) => {
             testnet::restore::run(&args, output).boxed_local().await
         }
-        Command::Completions(args) => shell::completions(args, all_commands()),
-        Command::Man(args) => shell::man(args, all_commands()),
+        ToolsCommand::Completions(args) => shell::completions(args, all_commands()),
+        ToolsCommand::Man(args) => shell::man(args, all_commands()),
     }
 }
 
@@ -81,5 +83,5 @@ fn all_commands() -> clap::Command {
         .mut_subcommand("bench", group)
         .mut_subcommand("testnet", TestnetCommand::augment_subcommands)
         .mut_subcommand("bench", BenchCommand::augment_subcommands)
-        .mut_subcommand("tune", tune::Args::augment_args)
+        .mut_subcommand("tune", tune::TuneArgs::augment_args)
 }

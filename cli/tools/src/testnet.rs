@@ -1,132 +1,134 @@
-//! `atoll testnet`: clusters on this machine.
+//! `atoll testnet`: manages clusters on the local machine.
 //!
-//! This file is what can be typed and where it leads. [`up`] is the longest story and has its own file, [`which`] says whom
-//! a command means, [`damage`] is what is done to disks, [`mod@env`] prints shell variables, [`story`] tells what all this does, [`show`] holds the tables, [`messages`] turns events into lines and errors into words. What is done is done by `atoll_testnet`.
+//! This module defines and dispatches the subcommands; `atoll_testnet` does the work. [`selection`]
+//! resolves node selectors, [`damage`] corrupts data files, [`mod@env`] prints shell variables,
+//! [`scenario`] runs failure scenarios, [`show`] prints tables and [`messages`] formats progress
+//! events.
 
 use std::path::PathBuf;
 
-use atoll_testnet::{Home, Launcher, Lock, Outage, Testnet, start, stop};
+use atoll_testnet::{Launcher, Outage, StateDir, Testnet, TestnetLock, start, stop};
 use atolld::FaultArgs;
 use clap::{Args, Subcommand};
 use futures_util::FutureExt as _;
 
 use crate::{
-    exit::{Exit, Failed, Result},
-    output::Format,
+    exit::{CliError, CliResult, Exit},
+    output::OutputFormat,
 };
 
+mod check;
 mod damage;
 mod env;
 mod fault;
 mod grow;
-mod judge;
 mod logs;
-pub mod meanwhile;
 mod messages;
 pub mod restore;
+mod scenario;
+mod selection;
 mod show;
 mod status;
-mod story;
+pub mod timed_faults;
 mod torture;
 mod up;
 mod watch;
-mod which;
 
-use messages::line;
+use messages::print_event;
+use selection::NodeSelectionArgs;
 pub use up::Interrupt;
-use which::Nodes;
 
-/// Clusters on this machine.
+/// Manage local test clusters.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
-  atoll testnet up                           five nodes, three copies of each key
-  atoll testnet up --name two --zones 3      a second one beside it
+  atoll testnet up                           five nodes, replication factor 3
+  atoll testnet up --name two --zones 3      a second testnet with three zones
   atoll testnet up --name scratch --ephemeral
-                                             in the foreground; Ctrl-C ends and removes it
-  atoll testnet kill n2                      as a power cut would
-  atoll testnet start n2                     and back again, with its data
+                                             run in the foreground; Ctrl-C stops and removes it
+  atoll testnet kill n2                      crash a node with SIGKILL
+  atoll testnet start n2                     start it again with its data
   atoll testnet restart n2 --allow-faults --fail-sync 7
-                                             its disk will fail, and it will stop with exit code 10
-  atoll testnet fault add wipe n2            delete its data; after a start, the others repair it
+                                             make an fsync fail; the node exits with code 10
+  atoll testnet fault add wipe n2            delete its data; it is repaired after the next start
   atoll testnet fault add partition n1,n2 n3,n4,n5
-                                             two sides; needs up --allow-faults; healed by: testnet heal
-  atoll testnet pause n3 n4                  they keep their sockets and say nothing
-  atoll testnet kill minority                as many as can be missing; also zone:z1, owners-of:cart:7
-  atoll testnet restart --random 2 --seed 7  two, and the same two with the same seed
-  atoll testnet add                          one node more, while it serves
-  atoll testnet decommission n2              one node less; it gives away what it owns first
-  atoll testnet logs -f --merged             all nodes on one time line
-  eval \"$(atoll testnet env)\"                where everything is, for scripts
-  atoll testnet status --watch               how they are and hear each other, every second
-  atoll testnet watch                        the ring, the links and the load, with keys to break and heal
-  atoll testnet judge run.jsonl              was anything lost of what `bench run --history` wrote?
-  atoll testnet tour                         what it does when nodes die, told and shown
-  atoll testnet torture --for 10m            everything at once, on a testnet of its own: is anything ever lost?
-  atoll testnet down                         ends all nodes; data is kept
+                                             needs `up --allow-faults`; undo with `testnet heal`
+  atoll testnet pause n3 n4                  freeze nodes; their sockets stay open
+  atoll testnet kill minority                other selectors: zone:z1, owners-of:cart:7
+  atoll testnet restart --random 2 --seed 7  two random nodes, reproducibly
+  atoll testnet add                          add a node while the cluster is running
+  atoll testnet decommission n2              move a node's data to the others and stop it
+  atoll testnet logs -f --merged             follow all logs in timestamp order
+  eval \"$(atoll testnet env)\"                export paths and addresses for scripts
+  atoll testnet status --watch               show node and link status every second
+  atoll testnet watch                        interactive dashboard with fault injection
+  atoll testnet check run.jsonl              check a history from `bench run --history`
+  atoll testnet tour                         guided demonstration of failure handling
+  atoll testnet torture --for 10m            random faults under load, then check the history
+  atoll testnet down                         stop all nodes and keep their data
 
-They live under $ATOLL_HOME, default $XDG_STATE_HOME/atoll, else ~/.local/state/atoll.")]
+Testnets are stored in $ATOLL_HOME [default: $XDG_STATE_HOME/atoll, else ~/.local/state/atoll].")]
 pub enum TestnetCommand {
-    /// Start a testnet: a new one, or one that exists with its data
+    /// Create a testnet, or start an existing one with its data
     Up(UpArgs),
-    /// End all nodes of a testnet; its data is kept
+    /// Stop all nodes of a testnet and keep its data
     Down(DownArgs),
-    /// Add a node while the testnet serves, and wait until it has its share
+    /// Add a node to a running testnet and wait for rebalancing
     Add(grow::AddArgs),
-    /// Let a node give away all it owns, then end it
+    /// Move a node's data to the other nodes, then stop it
     Decommission(grow::DecommissionArgs),
-    /// All testnets
+    /// List all testnets
     Ls,
-    /// How the nodes are and hear each other, in a line each; exits 5 if something is wrong
-    Status(status::StatusArgs),
-    /// The same and more, full-screen and as it changes: the ring, the links, the load; with keys to break and heal
-    Watch(watch::WatchArgs),
-    /// What the nodes have said
+    /// Show the state and connectivity of each node; exits with 5 if degraded
+    Status(status::TestnetStatusArgs),
+    /// Show an interactive dashboard of the ring, links and load, with keys to inject faults
+    Watch(watch::TestnetWatchArgs),
+    /// Print the logs of nodes
     Logs(logs::LogsArgs),
-    /// End nodes with SIGKILL, as a power cut would
-    Kill(Nodes),
-    /// End nodes with SIGTERM and wait for it
-    Stop(Nodes),
+    /// Crash nodes with SIGKILL
+    Kill(NodeSelectionArgs),
+    /// Stop nodes with SIGTERM and wait for them to exit
+    Stop(NodeSelectionArgs),
     /// Start nodes with their data and wait until they are ready
     Start(StartArgs),
-    /// Stop, then start
+    /// Stop nodes and start them again
     Restart(StartArgs),
-    /// Freeze nodes with SIGSTOP: they keep their sockets and say nothing
-    Pause(Nodes),
-    /// Let paused nodes go on
-    Resume(Nodes),
-    /// Shell variables that say where everything is: eval "$(atoll testnet env)"
+    /// Freeze nodes with SIGSTOP; their sockets stay open but they do not respond
+    Pause(NodeSelectionArgs),
+    /// Resume paused nodes
+    Resume(NodeSelectionArgs),
+    /// Print paths and addresses as shell variables: eval "$(atoll testnet env)"
     Env(env::EnvArgs),
     #[command(subcommand)]
     Fault(fault::FaultCommand),
     /// Remove all network faults; with --all, also disk, clock and certificate faults
     Heal(fault::HealArgs),
-    /// Judge the history of a load: was anything lost?
-    Judge(judge::JudgeArgs),
+    /// Check a recorded history for lost writes and consistency violations
+    Check(check::CheckArgs),
     /// Run a failure scenario on real nodes, or list the scenarios
-    Story(story::StoryArgs),
-    /// Four stories for a newcomer, in under three minutes
-    Tour(story::tour::TourArgs),
-    /// Break a testnet at random while a load runs, and judge what came of it
+    Scenario(scenario::ScenarioArgs),
+    /// Run four introductory scenarios (under three minutes)
+    Tour(scenario::tour::TourArgs),
+    /// Inject random faults under load, then check the history
     Torture(torture::TortureArgs),
 }
 
-/// What can be asked for once. A later `up` may repeat it and not contradict it.
+/// Arguments of `testnet up`. A later `up` may repeat the creation settings but not change them.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The first free block of UDP ports at or above the base port is taken: n3 is at 7403, in the second
-testnet at 7413. All of this is written down and never changes; `testnet add` and `decommission` change
-who is a node of it, and so does `cluster leave`.")]
+A new testnet uses the first free block of UDP ports at or above the base port: n3 listens on 7403,
+or on 7413 in a second testnet. The settings and ports are saved and cannot be changed. To change the
+membership, use `testnet add`, `testnet decommission` or `cluster leave`.")]
 pub struct UpArgs {
-    /// How many nodes, 1 to 64 [default: 5]
+    /// Number of nodes, 1 to 64 [default: 5]
     #[arg(short = 'n', long, value_name = "N")]
     nodes: Option<u32>,
 
-    /// How many zones; the copies of a key are spread over them [default: 1]
+    /// Number of zones; the replicas of a key are spread across them [default: 1]
     #[arg(long, value_name = "N")]
     zones: Option<u32>,
 
-    /// Copies of each key [default: 3]
+    /// Replication factor [default: 3]
     #[arg(long, value_name = "N")]
     replicas: Option<u8>,
 
@@ -138,169 +140,194 @@ pub struct UpArgs {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 
-    /// Where it lives [default: under $ATOLL_HOME]
+    /// Directory of the testnet [default: under $ATOLL_HOME]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 
-    /// Where the first free block of UDP ports is searched from [default: 7401]
+    /// Lowest UDP port; the first free block at or above it is used [default: 7401]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     base_port: Option<u16>,
 
-    /// Stay in the foreground; on Ctrl-C end all nodes and remove the testnet
+    /// Stay in the foreground; on Ctrl-C, stop all nodes and remove the testnet
     #[arg(long)]
     ephemeral: bool,
 
-    /// Let the nodes be broken on purpose; kept by each later start, restart and add
+    /// Enable fault injection; also applies to later starts, restarts and added nodes
     #[arg(long)]
     allow_faults: bool,
 
-    /// If a replica is unreachable after a node's start: `serve` trusts the node's disk, `wait` keeps
-    /// it out of strong and strict quorums. Applies from each node's next start [default: serve]
+    /// If a replica is unreachable after a node's start: `serve` trusts the node's disk, `wait`
+    /// keeps it out of strong and strict quorums. Applies from each node's next start [default:
+    /// serve]
     #[arg(long, value_name = "serve|wait")]
     unverified_start: Option<atoll_node::UnverifiedStart>,
 }
 
-/// Which testnets to end.
+/// Arguments of `testnet down`.
 #[derive(Args, Debug)]
 pub struct DownArgs {
-    /// Names [default: the testnet started last]
+    /// Testnets to stop [default: the most recently started]
     #[arg(value_name = "NAME")]
     names: Vec<String>,
 
-    /// Every testnet
+    /// Stop all testnets
     #[arg(long, conflicts_with = "names")]
     all: bool,
 
-    /// Remove it too, with all its data
+    /// Also delete the testnet and all its data
     #[arg(long)]
     remove: bool,
 }
 
-/// Which testnet.
+/// The `--name` option that selects a testnet.
 #[derive(Args, Debug)]
-pub struct Named {
-    /// Name of the testnet [default: $ATOLL_TESTNET, else the one started last]
+pub struct TestnetNameArg {
+    /// Name of the testnet [default: $ATOLL_TESTNET, else the most recently started]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 }
 
-/// Nodes to start, and what they shall bear.
+/// The nodes to start and the faults to start them with.
 #[derive(Args, Debug)]
 pub struct StartArgs {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: NodeSelectionArgs,
 
     #[command(flatten)]
     faults: FaultArgs,
 }
 
 /// Runs the command.
-pub async fn run(command: TestnetCommand, cluster: Option<&str>, format: Format) -> Result<()> {
-    let home = Home::find()?;
+pub async fn run(
+    command: TestnetCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let state_dir = StateDir::find()?;
     match command {
-        TestnetCommand::Up(args) => up::run(&home, args, format).boxed_local().await,
-        TestnetCommand::Down(args) => down(&home, args).boxed_local().await,
-        TestnetCommand::Add(args) => grow::add(&home, args, format).boxed_local().await,
+        TestnetCommand::Up(args) => up::run(&state_dir, args, format).boxed_local().await,
+        TestnetCommand::Down(args) => down(&state_dir, args).boxed_local().await,
+        TestnetCommand::Add(args) => grow::add(&state_dir, args, format).boxed_local().await,
         TestnetCommand::Decommission(args) => {
-            grow::decommission(&home, args, format).boxed_local().await
+            grow::decommission(&state_dir, args, format).boxed_local().await
         }
-        TestnetCommand::Ls => show::ls(&home, format),
-        TestnetCommand::Status(args) => status::run(args, &home, format).boxed_local().await,
-        TestnetCommand::Watch(args) => watch::run(args, &home, format).boxed_local().await,
-        TestnetCommand::Logs(args) => logs::run(&home, args, format).boxed_local().await,
-        TestnetCommand::Kill(args) => begin(Outage::Kill, &home, args, format).boxed_local().await,
-        TestnetCommand::Stop(args) => begin(Outage::Stop, &home, args, format).boxed_local().await,
+        TestnetCommand::Ls => show::ls(&state_dir, format),
+        TestnetCommand::Status(args) => status::run(args, &state_dir, format).boxed_local().await,
+        TestnetCommand::Watch(args) => watch::run(args, &state_dir, format).boxed_local().await,
+        TestnetCommand::Logs(args) => logs::run(&state_dir, args, format).boxed_local().await,
+        TestnetCommand::Kill(args) => {
+            begin_outage(Outage::Kill, &state_dir, args, format).boxed_local().await
+        }
+        TestnetCommand::Stop(args) => {
+            begin_outage(Outage::Stop, &state_dir, args, format).boxed_local().await
+        }
         TestnetCommand::Pause(args) => {
-            begin(Outage::Pause, &home, args, format).boxed_local().await
+            begin_outage(Outage::Pause, &state_dir, args, format).boxed_local().await
         }
-        TestnetCommand::Start(args) => start(&home, args, false, format).boxed_local().await,
-        TestnetCommand::Restart(args) => start(&home, args, true, format).boxed_local().await,
+        TestnetCommand::Start(args) => start(&state_dir, args, false, format).boxed_local().await,
+        TestnetCommand::Restart(args) => start(&state_dir, args, true, format).boxed_local().await,
         TestnetCommand::Resume(args) => {
-            let chosen = args.choose(&home).await?;
-            stop::resume(&chosen.nodes, &mut line)?;
-            chosen.done("resume", format);
+            let selection = args.choose(&state_dir).await?;
+            stop::resume(&selection.nodes, &mut print_event)?;
+            selection.print_result("resume", format);
             Ok(())
         }
-        TestnetCommand::Env(args) => env::run(&home, &args, format),
-        TestnetCommand::Fault(command) => fault::run(&home, command, format).boxed_local().await,
-        TestnetCommand::Heal(args) => fault::heal(&home, &args, format).boxed_local().await,
-        TestnetCommand::Judge(args) => judge::run(args, cluster, format).boxed_local().await,
-        TestnetCommand::Story(args) => story::run(&home, args, format).boxed_local().await,
-        TestnetCommand::Tour(args) => story::tour::run(&home, args, format).boxed_local().await,
-        TestnetCommand::Torture(args) => torture::run(&home, args, format).boxed_local().await,
+        TestnetCommand::Env(args) => env::run(&state_dir, &args, format),
+        TestnetCommand::Fault(command) => {
+            fault::run(&state_dir, command, format).boxed_local().await
+        }
+        TestnetCommand::Heal(args) => fault::heal(&state_dir, &args, format).boxed_local().await,
+        TestnetCommand::Check(args) => check::run(args, cluster, format).boxed_local().await,
+        TestnetCommand::Scenario(args) => {
+            scenario::run(&state_dir, args, format).boxed_local().await
+        }
+        TestnetCommand::Tour(args) => {
+            scenario::tour::run(&state_dir, args, format).boxed_local().await
+        }
+        TestnetCommand::Torture(args) => torture::run(&state_dir, args, format).boxed_local().await,
     }
 }
 
-async fn down(home: &Home, args: DownArgs) -> Result<()> {
+async fn down(state_dir: &StateDir, args: DownArgs) -> CliResult<()> {
     let names = match (args.all, args.names.is_empty()) {
-        (true, _) => home.names()?,
-        (false, true) => vec![home.pick(None)?],
+        (true, _) => state_dir.names()?,
+        (false, true) => vec![state_dir.pick(None)?],
         (false, false) => args.names,
     };
     let launcher = launcher()?;
     for name in names {
-        if args.remove && home.missing(&name).is_some() {
-            home.forget(&name)?;
-            eprintln!("testnet {name} is forgotten; its folder was not there");
+        if args.remove && state_dir.missing(&name).is_some() {
+            state_dir.forget(&name)?;
+            eprintln!("testnet {name} was unregistered; its directory no longer exists");
             continue;
         }
-        let testnet = Testnet::open(home, Some(&name))?;
+        let testnet = Testnet::open(state_dir, Some(&name))?;
         eprintln!("testnet {name}");
-        atoll_testnet::down(home, &launcher, &testnet, args.remove, &mut line).await?;
+        atoll_testnet::down(state_dir, &launcher, &testnet, args.remove, &mut print_event).await?;
         if testnet.exists() {
-            eprintln!("  its data is kept in {}", testnet.folder().display());
+            eprintln!("  its data is kept in {}", testnet.dir().display());
         }
     }
     Ok(())
 }
 
-async fn start(home: &Home, args: StartArgs, stop_first: bool, format: Format) -> Result<()> {
-    args.faults.faults()?; // refused here rather than by each node
-    let interrupt = Interrupt::expect()?;
-    let chosen = args.nodes.choose(home).await?;
-    let (testnet, nodes) = (&chosen.testnet, chosen.nodes.clone());
+async fn start(
+    state_dir: &StateDir,
+    args: StartArgs,
+    stop_first: bool,
+    format: OutputFormat,
+) -> CliResult<()> {
+    args.faults.faults()?; // validate once here instead of in each node
+    let interrupt = Interrupt::install()?;
+    let selection = args.nodes.choose(state_dir).await?;
+    let (testnet, nodes) = (&selection.testnet, selection.nodes.clone());
     let launcher = Launcher { node_arguments: args.faults.to_arguments(), ..launcher()? };
     let _lock = testnet.lock(launcher.lock_limit()).await?;
     if stop_first {
-        stop::stop(nodes.clone(), launcher.stop_limit, &mut line).await?;
+        stop::stop(nodes.clone(), launcher.stop_limit, &mut print_event).await?;
     } else if !launcher.node_arguments.is_empty() {
-        // a node hears of its faults when it starts: one that runs would not be broken, without a word
+        // Fault options apply only at startup, so a running node would silently ignore them.
         for node in &nodes {
             if node.has_process()? {
-                let what = format!("{} runs already and cannot be told of faults", node.id);
-                return Err(Failed::refused(what).hint("restart instead of start"));
+                let message = format!("cannot apply fault options: {} is already running", node.id);
+                return Err(CliError::refused(message).hint("use `restart` instead of `start`"));
             }
         }
     }
-    start::start(testnet, &launcher, nodes, interrupt.comes(), &mut line).await?;
-    chosen.done(if stop_first { "restart" } else { "start" }, format);
+    start::start(testnet, &launcher, nodes, interrupt.wait(), &mut print_event).await?;
+    selection.print_result(if stop_first { "restart" } else { "start" }, format);
     Ok(())
 }
 
-/// `kill`, `stop` and `pause`.
-async fn begin(outage: Outage, home: &Home, args: Nodes, format: Format) -> Result<()> {
-    let chosen = args.choose(home).await?;
+/// Runs `kill`, `stop` or `pause`.
+async fn begin_outage(
+    outage: Outage,
+    state_dir: &StateDir,
+    args: NodeSelectionArgs,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let selection = args.choose(state_dir).await?;
     let _lock = match outage {
-        Outage::Stop | Outage::Wipe => Some(lock(&chosen.testnet).await?),
-        Outage::Kill | Outage::Pause => None, // also while somebody waits for nodes to start
+        Outage::Stop | Outage::Wipe => Some(lock(&selection.testnet).await?),
+        Outage::Kill | Outage::Pause => None, // allowed while another command waits for a start
     };
-    outage.begin(&chosen.nodes, &launcher()?, &mut line).await?;
-    chosen.done(outage.word(), format);
+    outage.begin(&selection.nodes, &launcher()?, &mut print_event).await?;
+    selection.print_result(outage.as_str(), format);
     Ok(())
 }
 
-impl Named {
-    fn open(&self, home: &Home) -> Result<Testnet> {
-        Ok(Testnet::open(home, self.name.as_deref())?)
+impl TestnetNameArg {
+    fn open(&self, state_dir: &StateDir) -> CliResult<Testnet> {
+        Ok(Testnet::open(state_dir, self.name.as_deref())?)
     }
 }
 
-/// Waits for the right to start and stop nodes of a testnet.
-async fn lock(testnet: &Testnet) -> Result<Lock> {
+/// Acquires the lock that serializes starting and stopping the nodes of a testnet.
+async fn lock(testnet: &Testnet) -> CliResult<TestnetLock> {
     Ok(testnet.lock(launcher()?.lock_limit()).await?)
 }
 
 /// Returns the launcher that starts nodes with the installed `atoll` executable.
-pub fn launcher() -> Result<Launcher> {
-    Launcher::current().map_err(|error| Failed::new(Exit::Other, error.to_string()))
+pub fn launcher() -> CliResult<Launcher> {
+    Launcher::current().map_err(|error| CliError::new(Exit::Other, error.to_string()))
 }

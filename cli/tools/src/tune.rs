@@ -1,14 +1,19 @@
-//! `atoll tune`: which r and w meet your wishes, by what the nodes measure just now.
+//! `atoll tune`: recommends R and W for a latency and staleness target, based on the latencies that
+//! the nodes currently measure.
 //!
-//! The search is `atoll-bench`'s; here wishes are read, the bucket is found, and the advice is said: what to choose, what to
-//! expect of it, why nothing cheaper will do, and what could give way if nothing does.
+//! `atoll-bench` performs the search. This module parses the targets, looks up the bucket and
+//! prints the recommendation, its predicted behavior and why cheaper settings fail. If no setting
+//! qualifies, it prints which target to relax.
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_bench::{Candidate, Heard, Reader, Safety, Wish, Wishes, candidates, loosened};
+use atoll_bench::{
+    HopSamples, ModelAckLevel, ModelReader, QuorumCandidate, TuningTarget, TuningTargets,
+    candidates, relaxations,
+};
 use atoll_client::{
-    Client, Level, Options, QuorumRequest, Tolerance, View,
-    bucket::{Alteration, Definition, Properties},
+    Client, ConsistencyLevel, Options, QuorumRequest, Tolerance, View,
+    bucket::{Definition, Properties, PropertyUpdate},
 };
 use atoll_ring::Quorum;
 use clap::Args as ClapArgs;
@@ -17,109 +22,110 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use crate::{
-    bench::model::{ms, percent, unmeasured},
-    exit::{Exit, Failed, Result},
-    failure::unanswered,
-    output::{self, Format},
+    bench::model::{ms, no_measurements_error, percent},
+    exit::{CliError, CliResult, Exit},
+    failure::read_error,
+    output::{self, OutputFormat},
     request::connect,
     stdio,
 };
 
-/// Which r and w meet your wishes, by what the nodes measure just now.
+/// Recommend R and W for a latency and staleness target
 ///
-/// Tries every r and w of the bucket and recommends the one that costs the nodes least: a read asks r owners, a write goes to
-/// all of them whatever w is.
+/// Evaluates every R and W for the bucket against the latencies that the nodes currently measure,
+/// and recommends the setting with the lowest load. A read contacts R owners; a write goes to all
+/// owners regardless of W.
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
   atoll tune                                        99.9 % fresh within 10 ms, one node may fail
   atoll tune --fresh 99% --within 0ms --read-p99 2ms
-  atoll tune --fresh 100% --within 0ms              what it costs never to be stale
-  atoll tune --apply carts                          make it what requests find in this bucket
-  atoll tune --watch                                again every 10 s
+  atoll tune --fresh 100% --within 0ms              the cost of never reading stale data
+  atoll tune --apply carts                          save the result as this bucket's default
+  atoll tune --watch                                repeat every 10 s
 
-The nodes know what there was traffic for, and what the last thousand requests or so were like:
-ask while the load is on that you have in mind. The model behind it knows of no failures; check
-it with `atoll bench run -r R -w W --probe`.
-Exits 1 if nothing meets all wishes.")]
-pub struct Args {
-    /// Share of reads that shall show a write ...
+The measurements cover roughly the last thousand requests, so run this under a representative load.
+The model ignores failures. Verify its prediction with `atoll bench run -r R -w W --probe`.
+
+Exits with 1 if no setting meets all targets.")]
+pub struct TuneArgs {
+    /// Percentage of reads that must return a write when sent --within after it
     #[arg(long, value_name = "PERCENT", default_value = "99.9%", value_parser = share)]
     fresh: f64,
 
-    /// ... if they are sent so long after its acknowledgement
+    /// Time after a write's acknowledgement at which --fresh must be met
     #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = humantime::parse_duration)]
     within: Duration,
 
-    /// 99 % of reads shall take no longer [default: any time]
+    /// Maximum p99 read latency [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     read_p99: Option<Duration>,
 
-    /// 99 % of writes shall take no longer [default: any time]
+    /// Maximum p99 write latency [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     write_p99: Option<Duration>,
 
-    /// Whichever so many nodes fail: every key can be read and written, and no acknowledged write is lost
+    /// Number of node failures to tolerate without losing availability or acknowledged writes
     #[arg(long, value_name = "NODES", default_value_t = 1)]
     survive: u8,
 
-    /// The bucket that it is for: its copies and its other choices stay as they are
+    /// The bucket to tune; its replication factor and other properties are taken as given
     #[arg(long, value_name = "NAME", default_value = "default")]
     bucket: String,
 
-    /// Make it what requests find in this bucket, as `atoll bucket alter` does
+    /// Tune this bucket and save the result as its default, like `atoll bucket alter`
     #[arg(long, value_name = "BUCKET", conflicts_with = "bucket")]
     apply: Option<String>,
 
-    /// Go on, and look again every so often: a line each time. It changes nothing
-    #[arg(long, value_name = "EVERY", num_args = 0..=1, default_missing_value = "10s", conflicts_with = "apply",
+    /// Repeat at this interval and print one line each time; changes nothing [default: 10s]
+    #[arg(long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "10s", conflicts_with = "apply",
           value_parser = humantime::parse_duration)]
     watch: Option<Duration>,
 }
 
-/// What one look has found.
+/// The result of one evaluation.
 #[derive(Serialize)]
-struct Advice {
+struct TuneReport {
     schema: &'static str,
     bucket: String,
     n: u8,
-    /// Nodes that told their latencies.
-    told_by: usize,
-    /// `None` if nothing meets all wishes.
-    best: Option<Row>,
-    /// All there are, the cheapest first.
-    settings: Vec<Row>,
-    /// If nothing does: what would have to give way, alone, and for which setting.
-    instead: Vec<Instead>,
-    /// Whether it is now what requests find in the bucket.
+    /// The number of nodes that reported latencies.
+    reporting_nodes: usize,
+    /// `None` if no setting meets all targets.
+    best: Option<QuorumCandidateRow>,
+    /// All settings, cheapest first.
+    settings: Vec<QuorumCandidateRow>,
+    /// If no setting qualifies: single targets that could be relaxed, and the resulting settings.
+    alternatives: Vec<RelaxedTarget>,
+    /// Whether the setting was saved as the bucket's default.
     applied: bool,
 }
 
 #[derive(Clone, Serialize)]
-struct Row {
+struct QuorumCandidateRow {
     r: u8,
     w: u8,
-    /// Share of reads, 0 to 1, that show a write after the wished time.
+    /// The fraction of reads that are fresh at the target time.
     fresh: f64,
-    /// After how long the wished share is fresh.
+    /// The time until the target fraction of reads is fresh.
     fresh_after_ms: f64,
     read_p99_ms: f64,
     write_p99_ms: f64,
     may_fail: u8,
-    /// Why it will not do; empty if it does.
+    /// The targets that this setting misses.
     fails: Vec<String>,
 }
 
 #[derive(Serialize)]
-struct Instead {
-    /// The option as it would have to be.
-    loosen: String,
+struct RelaxedTarget {
+    /// The option with its relaxed value.
+    relax: String,
     r: u8,
     w: u8,
 }
 
 /// Runs the command.
-pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()> {
+pub async fn run(args: TuneArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let client = Arc::new(connect(cluster).await?);
     let done = match args.watch {
         None => once(&args, &client, format).await,
@@ -129,119 +135,134 @@ pub async fn run(args: Args, cluster: Option<&str>, format: Format) -> Result<()
     done
 }
 
-async fn once(args: &Args, client: &Arc<Client>, format: Format) -> Result<()> {
-    let mut advice = advise(args, client).await?;
-    if let (Some(name), Some(best)) = (&args.apply, &advice.best) {
+async fn once(args: &TuneArgs, client: &Arc<Client>, format: OutputFormat) -> CliResult<()> {
+    let mut report = advise(args, client).await?;
+    if let (Some(name), Some(best)) = (&args.apply, &report.best) {
         apply(client, name, best).await?;
-        advice.applied = true;
+        report.applied = true;
     }
     match format {
-        Format::Json => output::json(&advice),
-        Format::Plain => println_rows(&advice, format),
-        Format::Table => tell(args, &advice),
+        OutputFormat::Json => output::json(&report),
+        OutputFormat::Plain => println_rows(&report, format),
+        OutputFormat::Table => print_report(args, &report),
     }
-    match advice.best {
+    match report.best {
         Some(_) => Ok(()),
-        None => Err(Failed::silent(Exit::Other)),
+        None => Err(CliError::silent(Exit::Other)),
     }
 }
 
-/// A line whenever it has looked; until somebody ends it.
-async fn watch(args: &Args, client: &Arc<Client>, every: Duration, format: Format) -> Result<()> {
+/// Prints one line per evaluation until interrupted.
+async fn watch(
+    args: &TuneArgs,
+    client: &Arc<Client>,
+    every: Duration,
+    format: OutputFormat,
+) -> CliResult<()> {
     let mut before = None;
     loop {
-        let advice = advise(args, client).await?;
-        let now = advice.best.as_ref().map(|best| (best.r, best.w));
+        let report = advise(args, client).await?;
+        let now = report.best.as_ref().map(|best| (best.r, best.w));
         if !stdio::is_open() {
             return Ok(());
         }
-        let news = if before.is_some_and(|before| before != now) { "   changed" } else { "" };
+        let change_marker =
+            if before.is_some_and(|before| before != now) { "   changed" } else { "" };
         before = Some(now);
-        match (format, &advice.best) {
-            (Format::Json, _) => output::json_line(&advice),
-            (Format::Table | Format::Plain, Some(best)) => {
-                println!("r={} w={}   {}{news}", best.r, best.w, best.expectation(args));
+        match (format, &report.best) {
+            (OutputFormat::Json, _) => output::json_line(&report),
+            (OutputFormat::Table | OutputFormat::Plain, Some(best)) => {
+                println!("r={} w={}   {}{change_marker}", best.r, best.w, best.expectation(args));
             }
-            (Format::Table | Format::Plain, None) => {
-                println!("nothing meets all wishes{news}");
+            (OutputFormat::Table | OutputFormat::Plain, None) => {
+                println!("no setting meets all targets{change_marker}");
             }
         }
         tokio::select! { biased;
-            _ = tokio::signal::ctrl_c() => return Err(Failed::silent(Exit::Interrupted)),
+            _ = tokio::signal::ctrl_c() => return Err(CliError::silent(Exit::Interrupted)),
             () = tokio::time::sleep(every) => {}
         }
     }
 }
 
-async fn advise(args: &Args, client: &Arc<Client>) -> Result<Advice> {
+async fn advise(args: &TuneArgs, client: &Arc<Client>) -> CliResult<TuneReport> {
     let bucket = args.apply.as_ref().unwrap_or(&args.bucket);
-    let (_, definition) = client.bucket_named(bucket).await.map_err(unanswered)?;
-    let mut heard = Heard::default();
-    heard.listen(client).await;
+    let (_, definition) = client.bucket_named(bucket).await.map_err(read_error)?;
+    let mut measurements = HopSamples::default();
+    measurements.poll(client).await;
     let view = client.view();
     let Definition { n, properties, .. } = definition;
     let safety = match properties.dw {
-        Some(Level::Count(0)) => Safety::Written,
-        Some(_) | None => Safety::Durable,
+        Some(ConsistencyLevel::Count(0)) => ModelAckLevel::Written,
+        Some(_) | None => ModelAckLevel::Durable,
     };
-    let world = heard.world(&view, n, safety, Reader::Owner).map_err(unmeasured)?;
-    let wishes = args.wishes();
-    // elsewhere, so that the connections stay alive however long it takes: the advice may have to be written down
-    let reckoned = spawn_blocking(move || {
+    let latencies = measurements
+        .latency_model(&view, n, safety, ModelReader::Owner)
+        .map_err(no_measurements_error)?;
+    let targets = args.targets();
+    // Search on a blocking thread so that the connections stay alive for `--apply`.
+    let search = spawn_blocking(move || {
         let may_fail = |r, w| may_fail(&view, &properties, n, r, w);
-        candidates(&world, &wishes, may_fail, &mut SmallRng::seed_from_u64(1))
+        candidates(&latencies, &targets, may_fail, &mut SmallRng::seed_from_u64(1))
     });
-    let all = reckoned.await.expect("reckoning does not panic");
-    let settings: Vec<Row> = all.iter().map(|candidate| Row::of(candidate, args)).collect();
+    let all = search.await.expect("the search does not panic");
+    let settings: Vec<QuorumCandidateRow> =
+        all.iter().map(|candidate| QuorumCandidateRow::new(candidate, args)).collect();
     let best = settings.iter().find(|row| row.fails.is_empty()).cloned();
-    let instead = match best {
+    let alternatives = match best {
         Some(_) => Vec::new(),
-        None => loosened(&all).into_iter().map(|(wish, it)| Instead::of(wish, it)).collect(),
+        None => relaxations(&all)
+            .into_iter()
+            .map(|(target, it)| RelaxedTarget::new(target, it))
+            .collect(),
     };
-    Ok(Advice {
+    Ok(TuneReport {
         schema: "atoll.tune/v1",
         bucket: bucket.clone(),
         n,
-        told_by: heard.nodes(),
+        reporting_nodes: measurements.nodes(),
         best,
         settings,
-        instead,
+        alternatives,
         applied: false,
     })
 }
 
-/// How many nodes may fail with the bucket's other choices, whichever they are; `None` if these do not go together.
+/// Returns the number of arbitrary node failures that the setting tolerates, or `None` if it
+/// conflicts with the bucket's other properties.
 fn may_fail(view: &View, properties: &Properties, n: u8, r: u8, w: u8) -> Option<u8> {
-    let asked = QuorumRequest {
-        r: Some(Level::Count(r)),
-        w: Some(Level::Count(w)),
+    let request = QuorumRequest {
+        r: Some(ConsistencyLevel::Count(r)),
+        w: Some(ConsistencyLevel::Count(w)),
         ..QuorumRequest::default()
     };
-    let quorum = Quorum::new(&properties.fill(&asked, n), n).ok()?;
-    let of_partition = |partition| {
+    let quorum = Quorum::new(&properties.fill(&request, n), n).ok()?;
+    let partition_tolerance = |partition| {
         let owners = view.owners(partition);
         let fallbacks = view.members().len().saturating_sub(owners.first(n).all().len());
-        let Tolerance { read, write, loss } = Tolerance::of(owners, &quorum, fallbacks, |_| false);
+        let Tolerance { read, write, loss } =
+            Tolerance::for_owners(owners, &quorum, fallbacks, |_| false);
         Some(read?.min(write?).min(loss.running))
     };
-    view.partitions().all().map(of_partition).min().flatten()
+    view.partitions().all().map(partition_tolerance).min().flatten()
 }
 
-async fn apply(client: &Client, name: &str, best: &Row) -> Result<()> {
-    let (id, _) = client.bucket_named(name).await.map_err(unanswered)?;
+async fn apply(client: &Client, name: &str, best: &QuorumCandidateRow) -> CliResult<()> {
+    let (id, _) = client.bucket_named(name).await.map_err(read_error)?;
     let set = Properties {
-        r: Some(Level::Count(best.r)),
-        w: Some(Level::Count(best.w)),
+        r: Some(ConsistencyLevel::Count(best.r)),
+        w: Some(ConsistencyLevel::Count(best.w)),
         ..Properties::default()
     };
     let options = Options { timeout: Some(Duration::from_secs(5)), ..Options::default() };
-    let alteration = Alteration { set, unset: Vec::new() };
-    client.alter_bucket(id, alteration, &options).await.map_err(unanswered)?;
+    let alteration = PropertyUpdate { set, unset: Vec::new() };
+    client.alter_bucket(id, alteration, &options).await.map_err(read_error)?;
     Ok(())
 }
 
-fn tell(args: &Args, advice: &Advice) {
-    let Advice { bucket, n, told_by, best, settings, instead, applied, .. } = advice;
+fn print_report(args: &TuneArgs, report: &TuneReport) {
+    let TuneReport { bucket, n, reporting_nodes, best, settings, alternatives, applied, .. } =
+        report;
     match best {
         Some(best) => {
             println!("\x1b[1mr={} w={}\x1b[0m   for `{bucket}`, n={n}", best.r, best.w);
@@ -250,9 +271,9 @@ fn tell(args: &Args, advice: &Advice) {
             println!(
                 "{}",
                 match cheaper {
-                    None => "no other setting costs the nodes less".to_owned(),
+                    None => "this is the cheapest setting".to_owned(),
                     Some(row) => format!(
-                        "the next cheaper, r={} w={}, will not do: {}",
+                        "the next cheaper setting, r={} w={}, misses a target: {}",
                         row.r,
                         row.w,
                         row.fails.join("; ")
@@ -261,40 +282,41 @@ fn tell(args: &Args, advice: &Advice) {
             );
         }
         None => {
-            println!("\x1b[1mnothing meets all wishes\x1b[0m   for `{bucket}`, n={n}");
-            for Instead { loosen, r, w } in instead {
-                println!("with {loosen} it could be r={r} w={w}");
+            println!("\x1b[1mno setting meets all targets\x1b[0m   for `{bucket}`, n={n}");
+            for RelaxedTarget { relax, r, w } in alternatives {
+                println!("with {relax}, r={r} w={w} would qualify");
             }
-            if instead.is_empty() {
-                println!("more than one of them would have to give way");
+            if alternatives.is_empty() {
+                println!("more than one target would have to be relaxed");
             }
         }
     }
-    println!("by what {told_by} nodes have measured lately\n");
-    println_rows(advice, Format::Table);
+    println!("based on recent measurements from {reporting_nodes} nodes\n");
+    println_rows(report, OutputFormat::Table);
     if let Some(best) = best {
-        let Row { r, w, .. } = best;
+        let QuorumCandidateRow { r, w, .. } = best;
         match applied {
-            true => println!("\nrequests to `{bucket}` now find r={r} w={w}"),
+            true => println!("\nrequests to `{bucket}` now default to r={r} w={w}"),
             false => println!(
-                "\nmake it the default: atoll bucket alter {bucket} -r {r} -w {w}; check it: atoll bench run -r {r} -w {w} --probe"
+                "\nmake it the default: atoll bucket alter {bucket} -r {r} -w {w}; check \
+                     it: atoll bench run -r {r} -w {w} --probe"
             ),
         }
     }
 }
 
-fn println_rows(advice: &Advice, format: Format) {
+fn println_rows(report: &TuneReport, format: OutputFormat) {
     let headings = [
         "r",
         "w",
         "fresh in time %",
-        "wished share after ms",
+        "target met after ms",
         "read p99",
         "write p99",
         "may fail",
         "",
     ];
-    let cells = |row: &Row| {
+    let cells = |row: &QuorumCandidateRow| {
         vec![
             row.r.to_string(),
             row.w.to_string(),
@@ -306,13 +328,13 @@ fn println_rows(advice: &Advice, format: Format) {
             if row.fails.is_empty() { "meets all".into() } else { row.fails.join("; ") },
         ]
     };
-    output::rows(format, &headings, &advice.settings.iter().map(cells).collect::<Vec<_>>());
+    output::rows(format, &headings, &report.settings.iter().map(cells).collect::<Vec<_>>());
 }
 
-impl Args {
-    fn wishes(&self) -> Wishes {
+impl TuneArgs {
+    fn targets(&self) -> TuningTargets {
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
-        Wishes {
+        TuningTargets {
             fresh: self.fresh,
             within_ms: ms(self.within),
             read_p99_ms: self.read_p99.map_or(f64::INFINITY, ms),
@@ -322,28 +344,45 @@ impl Args {
     }
 }
 
-impl Row {
-    fn of(candidate: &Candidate, args: &Args) -> Row {
-        let &Candidate { r, w, fresh, fresh_after_ms, read_p99_ms, write_p99_ms, may_fail, .. } =
-            candidate;
-        let why = |wish: &Wish| match wish {
-            Wish::Fresh => {
+impl QuorumCandidateRow {
+    fn new(candidate: &QuorumCandidate, args: &TuneArgs) -> QuorumCandidateRow {
+        let &QuorumCandidate {
+            r,
+            w,
+            fresh,
+            fresh_after_ms,
+            read_p99_ms,
+            write_p99_ms,
+            may_fail,
+            ..
+        } = candidate;
+        let describe = |target: &TuningTarget| match target {
+            TuningTarget::Fresh => {
                 format!("{} % are fresh only after {} ms", percent(args.fresh), ms(fresh_after_ms))
             }
-            Wish::ReadP99 => format!("reads take {} ms", ms(read_p99_ms)),
-            Wish::WriteP99 => format!("writes take {} ms", ms(write_p99_ms)),
-            Wish::Survive => match may_fail {
-                0 => "no node may fail".into(),
-                may_fail => format!("only {may_fail} may fail"),
+            TuningTarget::ReadP99 => format!("read p99 is {} ms", ms(read_p99_ms)),
+            TuningTarget::WriteP99 => format!("write p99 is {} ms", ms(write_p99_ms)),
+            TuningTarget::Survive => match may_fail {
+                0 => "tolerates no node failure".into(),
+                may_fail => format!("tolerates only {may_fail} failed node(s)"),
             },
         };
-        let fails = candidate.unmet.iter().map(why).collect();
-        Row { r, w, fresh, fresh_after_ms, read_p99_ms, write_p99_ms, may_fail, fails }
+        let fails = candidate.unmet.iter().map(describe).collect();
+        QuorumCandidateRow {
+            r,
+            w,
+            fresh,
+            fresh_after_ms,
+            read_p99_ms,
+            write_p99_ms,
+            may_fail,
+            fails,
+        }
     }
 
-    fn expectation(&self, args: &Args) -> String {
+    fn expectation(&self, args: &TuneArgs) -> String {
         format!(
-            "{} % fresh within {}, reads {} ms and writes {} ms at p99, {} may fail",
+            "{} % fresh within {}, read p99 {} ms, write p99 {} ms, {} may fail",
             percent(self.fresh),
             humantime::format_duration(args.within),
             ms(self.read_p99_ms),
@@ -356,25 +395,25 @@ impl Row {
     }
 }
 
-impl Instead {
-    fn of(wish: Wish, candidate: &Candidate) -> Instead {
-        // a little more than was expected, so that the same search finds it
+impl RelaxedTarget {
+    fn new(target: TuningTarget, candidate: &QuorumCandidate) -> RelaxedTarget {
+        // Add a margin so that the same search succeeds with the suggested value.
         let above = |time: f64| format!("{}ms", (time * 1.05).ceil());
-        let loosen = match wish {
-            Wish::Fresh => format!("--within {}", above(candidate.fresh_after_ms)),
-            Wish::ReadP99 => format!("--read-p99 {}", above(candidate.read_p99_ms)),
-            Wish::WriteP99 => format!("--write-p99 {}", above(candidate.write_p99_ms)),
-            Wish::Survive => format!("--survive {}", candidate.may_fail),
+        let relax = match target {
+            TuningTarget::Fresh => format!("--within {}", above(candidate.fresh_after_ms)),
+            TuningTarget::ReadP99 => format!("--read-p99 {}", above(candidate.read_p99_ms)),
+            TuningTarget::WriteP99 => format!("--write-p99 {}", above(candidate.write_p99_ms)),
+            TuningTarget::Survive => format!("--survive {}", candidate.may_fail),
         };
-        Instead { loosen, r: candidate.r, w: candidate.w }
+        RelaxedTarget { relax, r: candidate.r, w: candidate.w }
     }
 }
 
-/// A share as people say it: 99.9%, or 99.9.
-fn share(text: &str) -> Result<f64, String> {
+/// Parses a percentage, `99.9%` or `99.9`, into a fraction.
+fn share(text: &str) -> CliResult<f64, String> {
     let number = text.strip_suffix('%').unwrap_or(text).trim().parse::<f64>();
     match number {
         Ok(percent) if percent > 0.0 && percent <= 100.0 => Ok(percent / 100.0),
-        Ok(_) | Err(_) => Err("a share above 0 and up to 100 %, such as 99.9%".into()),
+        Ok(_) | Err(_) => Err("expected a percentage above 0 and up to 100, e.g. 99.9%".into()),
     }
 }

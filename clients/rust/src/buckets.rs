@@ -1,7 +1,8 @@
-//! Buckets, as whoever uses them sees them: what a name stands for, and making, altering and dropping them.
+//! Bucket name resolution, and creating, altering and dropping buckets.
 //!
-//! A client remembers all definitions from the moment it connects. It asks again when a name leads nowhere, when a node no
-//! longer knows what it speaks of, after a change of its own, and every minute.
+//! The client caches all bucket definitions when it connects. It refreshes them when a name does
+//! not resolve, when a node does not recognize a bucket, after changing a bucket itself, and every
+//! minute.
 
 use std::{
     sync::Arc,
@@ -10,42 +11,45 @@ use std::{
 
 use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{
-    Access, AccessChange, BucketChange, BucketChanged, BucketId, BucketsQuery, Change, Reply,
-    Request,
-    bucket::{Alteration, Creation, DEFAULT_BUCKET, Definition, Entry, Registry},
+    AccessChange, AccessControl, BucketChange, BucketChangeReply, BucketId, BucketsQuery,
+    RegistryChange, Reply, Request,
+    bucket::{BucketSpec, DEFAULT_BUCKET, Definition, PropertyUpdate, Registry, RegistryEntry},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
-use crate::{Client, Options, RequestError, request::nonsense};
+use crate::{Client, Options, RequestError, request::invalid_reply};
 
-/// How long definitions are believed without asking again: what a bucket's defaults are may have been altered elsewhere.
-const BELIEVED_FOR: Duration = Duration::from_secs(60);
+/// The time for which cached definitions are used. Another client may change a bucket's defaults at
+/// any time.
+const CACHE_TTL: Duration = Duration::from_secs(60);
 
-/// How long a node may take to tell its buckets.
-const ANSWER: Duration = Duration::from_secs(2);
+/// The timeout for fetching bucket definitions from a node.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a client knows of buckets.
-pub(crate) struct Buckets {
-    known: Mutex<(Arc<Registry>, Instant)>,
-    /// Whose certificates are revoked, as far as we are told: no node is believed that shows one.
-    access: watch::Sender<Arc<Access>>,
+/// The client's cache of bucket definitions.
+pub(crate) struct BucketCache {
+    cached: Mutex<(Arc<Registry>, Instant)>,
+    /// The latest known certificate revocations. A node that presents a revoked certificate is
+    /// rejected.
+    access: watch::Sender<Arc<AccessControl>>,
 }
 
-/// A bucket that was found by its name.
+/// A bucket that was resolved from its name.
 #[derive(Clone)]
-pub(crate) struct Bucket {
+pub(crate) struct ResolvedBucket {
     pub(crate) id: BucketId,
-    entry: Arc<Entry>,
+    entry: Arc<RegistryEntry>,
 }
 
-impl Bucket {
-    /// The one that every cluster has, as it is at first.
+impl ResolvedBucket {
+    /// Returns the default bucket with its initial definition.
     pub(crate) fn default_bucket(replicas: u8) -> Self {
         let registry = Registry::new(replicas);
-        let (id, entry) = registry.resolve(DEFAULT_BUCKET).expect("it is always there");
-        Bucket { id, entry: entry.clone() }
+        let (id, entry) =
+            registry.resolve(DEFAULT_BUCKET).expect("the default bucket always exists");
+        ResolvedBucket { id, entry: entry.clone() }
     }
 
     pub(crate) fn definition(&self) -> &Definition {
@@ -53,74 +57,77 @@ impl Bucket {
     }
 }
 
-impl Buckets {
-    pub(crate) fn of(registry: Registry) -> Self {
+impl BucketCache {
+    pub(crate) fn new(registry: Registry) -> Self {
         let (access, _) = watch::channel(registry.access().clone());
-        Buckets { known: Mutex::new((Arc::new(registry), Instant::now())), access }
+        BucketCache { cached: Mutex::new((Arc::new(registry), Instant::now())), access }
     }
 
-    pub(crate) fn access(&self) -> watch::Receiver<Arc<Access>> {
+    pub(crate) fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         self.access.subscribe()
     }
 
-    fn known(&self) -> (Arc<Registry>, Instant) {
-        self.known.lock().clone()
+    fn cached(&self) -> (Arc<Registry>, Instant) {
+        self.cached.lock().clone()
     }
 
-    fn learn(&self, registry: &Registry) {
-        let mut known = self.known.lock();
-        let mut joined = Registry::clone(&known.0);
+    fn merge(&self, registry: &Registry) {
+        let mut cached = self.cached.lock();
+        let mut joined = Registry::clone(&cached.0);
         joined.join(registry);
         self.access.send_if_modified(|access| {
             let is_new = *access != *joined.access();
             *access = joined.access().clone();
             is_new
         });
-        *known = (Arc::new(joined), Instant::now());
+        *cached = (Arc::new(joined), Instant::now());
     }
 }
 
 impl Client {
-    /// The bucket that these options name.
+    /// Resolves the bucket named in `options`.
     ///
     /// # Errors
-    /// The name leads to none, nor did a node know one that was asked.
-    pub(crate) async fn bucket(&self, options: &Options) -> Result<Bucket, RequestError> {
+    /// The name is unknown, even after refreshing the definitions from a node.
+    pub(crate) async fn bucket(&self, options: &Options) -> Result<ResolvedBucket, RequestError> {
         let name = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
-        let (registry, since) = self.buckets.known();
-        if since.elapsed() < BELIEVED_FOR
+        let (registry, fetched_at) = self.buckets.cached();
+        if fetched_at.elapsed() < CACHE_TTL
             && let Ok((id, entry)) = registry.resolve(name)
         {
-            return Ok(Bucket { id, entry: entry.clone() });
+            return Ok(ResolvedBucket { id, entry: entry.clone() });
         }
-        self.bucket_anew(options).await
+        self.refresh_bucket(options).await
     }
 
-    /// What a name stands for.
+    /// Returns the ID and definition of the bucket with this name.
     ///
     /// # Errors
-    /// As for every request that names a bucket.
+    /// The name does not resolve to exactly one bucket, or the definitions cannot be fetched.
     pub async fn bucket_named(&self, name: &str) -> Result<(BucketId, Definition), RequestError> {
         let options = Options { bucket: Some(name.to_owned()), ..Options::default() };
         let bucket = self.bucket(&options).await?;
         Ok((bucket.id, bucket.definition().clone()))
     }
 
-    /// The bucket that these options name, after asking the cluster.
-    pub(crate) async fn bucket_anew(&self, options: &Options) -> Result<Bucket, RequestError> {
+    /// Refreshes the definitions from the cluster, then resolves the bucket named in `options`.
+    pub(crate) async fn refresh_bucket(
+        &self,
+        options: &Options,
+    ) -> Result<ResolvedBucket, RequestError> {
         let name = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
-        let asked = self.ask_buckets(None, ANSWER).await;
-        let (registry, _) = self.buckets.known();
-        match (registry.resolve(name), asked) {
-            // what was known before is believed as long as nobody says otherwise
-            (Ok((id, entry)), _) => Ok(Bucket { id, entry: entry.clone() }),
+        let fetched = self.fetch_registry(None, REFRESH_TIMEOUT).await;
+        let (registry, _) = self.buckets.cached();
+        match (registry.resolve(name), fetched) {
+            // If the refresh failed, keep using the cached definition.
+            (Ok((id, entry)), _) => Ok(ResolvedBucket { id, entry: entry.clone() }),
             (Err(_), Err(error)) => Err(error),
             (Err(unresolved), Ok(_)) => Err(unresolved.into()),
         }
     }
 
-    /// All definitions that a node knows, the dropped ones too; of any node, if none is named. What this client knew before
-    /// is among them.
+    /// Fetches all bucket definitions, including dropped ones, from the node `via` or from any
+    /// node. The result is merged with the definitions that this client has cached.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -129,11 +136,12 @@ impl Client {
         via: Option<NodeId>,
         timeout: Duration,
     ) -> Result<Arc<Registry>, RequestError> {
-        self.ask_buckets(via, timeout).await?;
-        Ok(self.buckets.known().0)
+        self.fetch_registry(via, timeout).await?;
+        Ok(self.buckets.cached().0)
     }
 
-    /// All definitions that this node knows, and no others: to see who has heard of what.
+    /// Returns only the definitions stored on one node, which shows how far a change has
+    /// propagated.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -142,53 +150,54 @@ impl Client {
         node: NodeId,
         timeout: Duration,
     ) -> Result<Registry, RequestError> {
-        self.ask_buckets(Some(node), timeout).await
+        self.fetch_registry(Some(node), timeout).await
     }
 
-    async fn ask_buckets(
+    async fn fetch_registry(
         &self,
         via: Option<NodeId>,
         timeout: Duration,
     ) -> Result<Registry, RequestError> {
         let options = Options { timeout: Some(timeout), via, ..Options::default() };
-        let query = Request::Buckets(BucketsQuery { have: 0 });
+        let query = Request::Buckets(BucketsQuery { known_digest: 0 });
         match self.send(&Bytes::new(), &query, &options).await? {
-            (node, Reply::Buckets(known)) => {
-                let registry = Registry::decode(&known.registry, self.view().bucket_n())
-                    .map_err(|error| nonsense(node, &error.to_string()))?;
-                self.buckets.learn(&registry);
+            (node, Reply::Buckets(reply)) => {
+                let registry = Registry::decode(&reply.registry, self.view().bucket_n())
+                    .map_err(|error| invalid_reply(node, &error.to_string()))?;
+                self.buckets.merge(&registry);
                 Ok(registry)
             }
-            (node, _) => Err(nonsense(node, "no buckets")),
+            (node, _) => Err(invalid_reply(node, "expected bucket definitions")),
         }
     }
 
-    /// Creates a bucket, and says which nodes know it by now. One that is there just as wanted is no mistake.
+    /// Creates a bucket and reports which nodes have received it. Succeeds if an identical bucket
+    /// already exists.
     ///
     /// # Errors
     /// See [`RequestError`].
     pub async fn create_bucket(
         &self,
-        creation: Creation,
+        creation: BucketSpec,
         options: &Options,
-    ) -> Result<BucketChanged, RequestError> {
-        self.change_buckets(Change::Create(creation), options).await
+    ) -> Result<BucketChangeReply, RequestError> {
+        self.change_buckets(RegistryChange::Create(creation), options).await
     }
 
-    /// Alters the properties of a bucket. Kind and N are fixed.
+    /// Changes the properties of a bucket. Its kind and N cannot be changed.
     ///
     /// # Errors
     /// See [`RequestError`].
     pub async fn alter_bucket(
         &self,
         bucket: BucketId,
-        alteration: Alteration,
+        alteration: PropertyUpdate,
         options: &Options,
-    ) -> Result<BucketChanged, RequestError> {
-        self.change_buckets(Change::Alter(bucket, alteration), options).await
+    ) -> Result<BucketChangeReply, RequestError> {
+        self.change_buckets(RegistryChange::Alter(bucket, alteration), options).await
     }
 
-    /// Drops a bucket with all its data, for ever.
+    /// Permanently drops a bucket and all its data.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -196,12 +205,13 @@ impl Client {
         &self,
         bucket: BucketId,
         options: &Options,
-    ) -> Result<BucketChanged, RequestError> {
-        self.change_buckets(Change::Drop(bucket), options).await
+    ) -> Result<BucketChangeReply, RequestError> {
+        self.change_buckets(RegistryChange::Drop(bucket), options).await
     }
 
-    /// Grants something, takes it away, or revokes certificates, and says which nodes know it by now. For operators.
-    /// [`Client::buckets`] tells them who may do what.
+    /// Adds or removes a grant, or revokes certificates, and reports which nodes have received the
+    /// change. Requires the operator role. [`Client::buckets`] returns the current grants to an
+    /// operator.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -209,33 +219,36 @@ impl Client {
         &self,
         change: AccessChange,
         options: &Options,
-    ) -> Result<BucketChanged, RequestError> {
-        self.change_buckets(Change::Access(change), options).await
+    ) -> Result<BucketChangeReply, RequestError> {
+        self.change_buckets(RegistryChange::Access(change), options).await
     }
 
     async fn change_buckets(
         &self,
-        change: Change,
+        change: RegistryChange,
         options: &Options,
-    ) -> Result<BucketChanged, RequestError> {
-        let asked_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        let asked_ms = u64::try_from(asked_ms).unwrap_or(0);
+    ) -> Result<BucketChangeReply, RequestError> {
+        let requested_ms =
+            SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let requested_ms = u64::try_from(requested_ms).unwrap_or(0);
         let request =
-            Request::BucketChange(BucketChange { change, asked_ms, registry: Bytes::new() });
+            Request::BucketChange(BucketChange { change, requested_ms, registry: Bytes::new() });
         match self.send(&Bytes::new(), &request, options).await? {
             (node, Reply::BucketChanged(changed)) => {
-                // whoever made it knows it; if it does not answer now, the next request asks
-                let _ = self.ask_buckets(Some(node), ANSWER).await;
+                // Refresh from the node that made the change. If this fails, the next request
+                // refreshes.
+                let _ = self.fetch_registry(Some(node), REFRESH_TIMEOUT).await;
                 Ok(changed)
             }
-            (node, _) => Err(nonsense(node, "no change of buckets")),
+            (node, _) => Err(invalid_reply(node, "expected the result of a bucket change")),
         }
     }
 
-    /// What a request with these options needs, the bucket's defaults included.
+    /// Returns the quorum that a request with these options needs, with the bucket's defaults
+    /// applied.
     ///
     /// # Errors
-    /// The settings contradict each other, or the bucket is not there.
+    /// The settings are inconsistent, or the bucket does not exist.
     pub async fn quorum(&self, options: &Options) -> Result<Quorum, RequestError> {
         let bucket = self.bucket(options).await?;
         let Definition { n, properties, .. } = bucket.definition();

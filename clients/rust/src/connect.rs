@@ -1,11 +1,12 @@
-//! From a profile to a client: the first seed that answers gives the view, then all members are connected.
+//! Connection setup: fetches the view from the first seed that responds, then connects to all
+//! members.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use atoll_ring::{Epoch, NodeId, Update, View};
-use atoll_transport::{DialError, Expect, Identity, Link, Peers, Quic, tls::IDLE_LIMIT};
+use atoll_ring::{Epoch, NodeId, View, ViewUpdate};
+use atoll_transport::{DialError, ExpectedPeer, Identity, Link, Peers, Quic, tls::IDLE_TIMEOUT};
 use atoll_wire::{
-    BucketId, BucketsQuery, Envelope, Lane, Reply, Request, Role, ViewQuery, bucket::Registry,
+    BucketId, BucketsQuery, Channel, Envelope, Reply, Request, Role, ViewQuery, bucket::Registry,
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -13,8 +14,8 @@ use parking_lot::{Mutex, RwLock};
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
-    ConnectError, Obstacle, Profile, buckets::Buckets, in_flight::InFlight, retries::Retries,
-    seeds::Seeds, strong::step_of, throttle::Throttle,
+    ConnectCause, ConnectError, Profile, buckets::BucketCache, in_flight::InFlight,
+    retries::RetryBudget, seeds::SeedUpdater, strong::step_of, throttle::Throttle,
 };
 
 /// A connection to a cluster. Cheap to share behind an `Arc`; all methods take `&self`.
@@ -22,47 +23,48 @@ pub struct Client {
     quic: Quic,
     pub(crate) peers: Arc<Peers>,
     view: RwLock<Arc<View>>,
-    seeds: Seeds,
-    /// The node for which this client speaks, if its certificate is a node's.
-    pub(crate) speaks_for: Option<NodeId>,
-    /// Nodes that let us wait in vain or do not serve, and until when they are asked last.
+    seeds: SeedUpdater,
+    /// The node on whose behalf this client acts, if it uses a node certificate.
+    pub(crate) node_identity: Option<NodeId>,
+    /// Nodes that timed out or are not serving, and the time until which they are tried last.
     suspects: Mutex<BTreeMap<NodeId, Instant>>,
     pub(crate) in_flight: InFlight,
-    pub(crate) retries: Retries,
+    pub(crate) retries: RetryBudget,
     pub(crate) throttle: Throttle,
-    pub(crate) buckets: Buckets,
-    /// How far strong keys are, of all that answers about them have said.
-    heard: Mutex<Bytes>,
+    pub(crate) buckets: BucketCache,
+    /// The context with the highest step that any reply about a strong key has contained.
+    strong_context: Mutex<Bytes>,
 }
 
 impl Client {
-    /// How far strong keys are, as far as we have heard.
-    pub(crate) fn heard(&self) -> Bytes {
-        self.heard.lock().clone()
+    /// Returns the newest strong context that this client has received.
+    pub(crate) fn strong_context(&self) -> Bytes {
+        self.strong_context.lock().clone()
     }
 
-    /// An answer about a strong key has come.
-    pub(crate) fn hear(&self, how_far: &Bytes) {
-        let mut heard = self.heard.lock();
-        if step_of(how_far) > step_of(&heard) {
-            heard.clone_from(how_far);
+    /// Records the context of a reply about a strong key, if it is newer.
+    pub(crate) fn observe_strong_context(&self, context: &Bytes) {
+        let mut latest = self.strong_context.lock();
+        if step_of(context) > step_of(&latest) {
+            latest.clone_from(context);
         }
     }
 
-    /// Connects to whichever seed answers first and learns the cluster from it.
+    /// Connects to the first seed that responds and discovers the cluster from it.
     ///
     /// # Errors
-    /// See [`ConnectError`]. Seeds are dialled one soon after the other, so a cluster that is down is reported a little after
-    /// [`atoll_transport::tls::DIAL_LIMIT`]. A node that answers and is busy is waited for, for `CROWD_PATIENCE`.
+    /// See [`ConnectError`]. Seeds are dialed in quick succession, so an unreachable cluster is
+    /// reported shortly after [`atoll_transport::tls::DIAL_TIMEOUT`]. A seed that responds but is
+    /// busy is retried for up to 20 seconds.
     pub async fn connect(profile: &Profile) -> Result<Self, ConnectError> {
         Self::connect_boxed(profile, None).await
     }
 
-    /// The same with the certificate of a node. So a host that shall become a node speaks with the cluster before its node
-    /// runs: it may register, join and ask how the others are, and reads and writes nothing.
+    /// Connects with a node certificate, so that a new host can contact the cluster before its node
+    /// starts. Such a client may register, join and query status, but cannot read or write data.
     ///
     /// # Errors
-    /// As [`Client::connect`].
+    /// See [`Client::connect`].
     pub async fn connect_for_node(profile: &Profile, node: NodeId) -> Result<Self, ConnectError> {
         Self::connect_boxed(profile, Some(node)).await
     }
@@ -78,188 +80,192 @@ impl Client {
 
     async fn connect_as(
         profile: &Profile,
-        speaks_for: Option<NodeId>,
+        node_identity: Option<NodeId>,
     ) -> Result<Self, ConnectError> {
         let identity = Identity::load(&profile.ca, &profile.certificate, &profile.key)?;
         let target = *profile.seeds.first().ok_or(ConnectError::NoSeeds)?;
-        let quic = Quic::for_dialling(target, &identity)?;
+        let quic = Quic::bind_outbound(target, &identity)?;
         let mut dials = JoinSet::new();
-        // one that is up answers before the next is asked, which spares the nodes most handshakes of short-lived programs
+        // Stagger the dials. A healthy seed responds before the next one is dialed, which saves the
+        // nodes most handshakes from short-lived programs.
         let first = rand::random_range(0..profile.seeds.len());
-        for (turn, seed) in
+        for (position, seed) in
             (0..).zip(profile.seeds.iter().cycle().skip(first)).take(profile.seeds.len())
         {
-            let learned = learn(quic.clone(), profile.clone(), *seed, speaks_for);
+            let discovery = discover(quic.clone(), profile.clone(), *seed, node_identity);
             dials.spawn(async move {
-                tokio::time::sleep(SEED_PAUSE * turn).await;
-                learned.await
+                tokio::time::sleep(SEED_DIAL_INTERVAL * position).await;
+                discovery.await
             });
         }
-        let (mut tried, mut obstacle) = (Vec::new(), Obstacle::Silence);
+        let (mut tried, mut cause) = (Vec::new(), ConnectCause::NoResponse);
         while let Some(dial) = dials.join_next().await {
             match dial.expect("dials do not panic") {
                 (_, Ok((view, registry))) => {
-                    let buckets = Buckets::of(registry);
-                    let peers = Peers::new(quic.clone(), role_for(speaks_for), speaks_for);
-                    peers.obey(buckets.access());
+                    let buckets = BucketCache::new(registry);
+                    let peers = Peers::new(quic.clone(), role_for(node_identity), node_identity);
+                    peers.enforce_revocations(buckets.access());
                     let view = RwLock::new(Arc::new(view));
                     let client = Client {
                         quic,
                         peers,
                         view,
-                        seeds: Seeds::of(profile),
-                        speaks_for,
+                        seeds: SeedUpdater::for_profile(profile),
+                        node_identity,
                         suspects: Mutex::default(),
                         in_flight: InFlight::default(),
-                        retries: Retries::default(),
+                        retries: RetryBudget::default(),
                         throttle: Throttle::default(),
                         buckets,
-                        heard: Mutex::default(),
+                        strong_context: Mutex::default(),
                     };
-                    client.follow(&client.view());
-                    client.seeds.follow(client.view()).await;
+                    client.update_peers(&client.view());
+                    client.seeds.update(client.view()).await;
                     return Ok(client);
                 }
-                (seed, Err((found, reason))) => {
+                (seed, Err((seed_cause, reason))) => {
                     tried.push((seed.to_string(), reason));
-                    obstacle = obstacle.max(found);
+                    cause = cause.max(seed_cause);
                 }
             }
         }
         tried.sort();
-        Err(ConnectError::Unreachable { tried, obstacle })
+        Err(ConnectError::Unreachable { tried, cause })
     }
 
-    /// The view this client works with.
+    /// Returns the client's current view of the cluster.
     pub fn view(&self) -> Arc<View> {
         self.view.read().clone()
     }
 
-    /// Says goodbye to all nodes.
+    /// Closes the connections to all nodes.
     pub async fn close(&self) {
         self.peers.close();
-        self.quic.close(GOODBYE).await;
+        self.quic.close(CLOSE_GRACE).await;
     }
 
-    /// A node did not answer in time, or says that it does not serve now. A process that was killed does not say goodbye, so its connection looks alive for
-    /// [`atoll_transport::tls::IDLE_LIMIT`]; so long the others are asked first.
+    /// Marks a node as suspect because it timed out or reported that it is not serving. A killed
+    /// process does not close its connections, so they appear alive for
+    /// [`atoll_transport::tls::IDLE_TIMEOUT`]. Other nodes are tried first during that time.
     pub(crate) fn suspect(&self, node: NodeId) {
-        let until = Instant::now() + IDLE_LIMIT;
+        let until = Instant::now() + IDLE_TIMEOUT;
         self.suspects.lock().insert(node, until);
     }
 
-    /// Whether a node let us wait in vain lately, or does not serve.
+    /// Returns true if a node recently timed out or is not serving.
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
         let suspects = self.suspects.lock();
         suspects.get(&node).is_some_and(|until| *until > Instant::now())
     }
 
-    /// Somebody is ahead of us: take his view.
+    /// Fetches the view over `link` if that node reported a newer epoch.
     pub(crate) async fn catch_up(&self, link: &Link, epoch: Epoch) {
         if epoch <= self.view().epoch() {
             return;
         }
-        if let Ok(view) = fetch_view(link, role_for(self.speaks_for)).await {
+        if let Ok(view) = fetch_view(link, role_for(self.node_identity)).await {
             let view = Arc::new(view);
-            if self.take_over(view.clone()) {
-                self.seeds.follow(view).await;
+            if self.install_view(view.clone()) {
+                self.seeds.update(view).await;
             }
         }
     }
 
-    /// Works with a view from now on, if it is newer.
-    fn take_over(&self, view: Arc<View>) -> bool {
-        let mut held = self.view.write();
-        let is_newer = view.epoch() > held.epoch();
+    /// Installs a view if it is newer than the current one. Returns true if it was installed.
+    fn install_view(&self, view: Arc<View>) -> bool {
+        let mut current = self.view.write();
+        let is_newer = view.epoch() > current.epoch();
         if is_newer {
-            *held = view;
-            self.follow(&held);
+            *current = view;
+            self.update_peers(&current);
         }
         is_newer
     }
 
-    fn follow(&self, view: &View) {
+    fn update_peers(&self, view: &View) {
         let members: Vec<(NodeId, SocketAddr)> =
             view.members().iter().map(|member| (member.id, member.address)).collect();
         self.peers.set(&members);
     }
 }
 
-/// How long a seed may take to answer before the next is dialled, too.
-const SEED_PAUSE: Duration = Duration::from_millis(50);
+/// The delay between dialing one seed and the next.
+const SEED_DIAL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Enough for the goodbye to leave; nobody has to confirm it.
-const GOODBYE: Duration = Duration::from_millis(5);
+/// Enough time to send the close frames. The client does not wait for acknowledgements.
+const CLOSE_GRACE: Duration = Duration::from_millis(5);
 
-/// How long a node may take to send its view. Who does not answer this, too, must not hold up who asked for more.
-const VIEW_LIMIT_MS: u32 = 2000;
+/// The timeout for fetching a view, so that an unresponsive node cannot stall the request that
+/// triggered the fetch.
+const VIEW_TIMEOUT_MS: u32 = 2000;
 
-/// How long a node is waited for that answers and has too much to do: many programs may begin at the same moment.
-pub const CROWD_PATIENCE: Duration = Duration::from_secs(20);
+/// The time for which a busy seed is retried. Many programs may start at the same moment.
+pub const BUSY_SEED_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Learns the cluster from a seed, in as many attempts as it takes while somebody is there.
-async fn learn(
+/// Fetches the view and the bucket definitions from a seed, retrying while the seed is busy.
+async fn discover(
     quic: Quic,
     profile: Profile,
     seed: SocketAddr,
-    speaks_for: Option<NodeId>,
-) -> (SocketAddr, Result<(View, Registry), (Obstacle, String)>) {
-    let until = Instant::now() + CROWD_PATIENCE;
+    node_identity: Option<NodeId>,
+) -> (SocketAddr, Result<(View, Registry), (ConnectCause, String)>) {
+    let until = Instant::now() + BUSY_SEED_TIMEOUT;
     loop {
-        let learned = learn_once(&quic, &profile, seed, speaks_for).await;
-        if !matches!(learned, Err((Obstacle::Crowd, _))) || Instant::now() >= until {
-            return (seed, learned);
+        let result = try_discover(&quic, &profile, seed, node_identity).await;
+        if !matches!(result, Err((ConnectCause::Busy, _))) || Instant::now() >= until {
+            return (seed, result);
         }
-        // not all at the same moment again
+        // Add jitter so that clients do not all retry at once.
         tokio::time::sleep(Duration::from_millis(rand::random_range(50..500))).await;
     }
 }
 
-async fn learn_once(
+async fn try_discover(
     quic: &Quic,
     profile: &Profile,
     seed: SocketAddr,
-    speaks_for: Option<NodeId>,
-) -> Result<(View, Registry), (Obstacle, String)> {
+    node_identity: Option<NodeId>,
+) -> Result<(View, Registry), (ConnectCause, String)> {
     let link = quic
-        .dial(seed, Expect::AnyNode, role_for(speaks_for), speaks_for)
+        .dial(seed, ExpectedPeer::AnyNode, role_for(node_identity), node_identity)
         .await
-        .map_err(|error| (obstacle(&error), error.to_string()))?;
+        .map_err(|error| (connect_cause(&error), error.to_string()))?;
     if link.cluster() != profile.cluster {
-        let what = format!("is of cluster {}, not {}", link.cluster(), profile.cluster);
-        return Err((Obstacle::Refusal, what));
+        let reason = format!("belongs to cluster {}, not {}", link.cluster(), profile.cluster);
+        return Err((ConnectCause::Refused, reason));
     }
-    let view = fetch_view(&link, role_for(speaks_for)).await?;
-    // a node that cannot tell them now is asked again when a name leads nowhere
-    let registry = fetch_buckets(&link, role_for(speaks_for), view.bucket_n()).await;
+    let view = fetch_view(&link, role_for(node_identity)).await?;
+    // If the node cannot provide the definitions now, they are fetched when a name fails to
+    // resolve.
+    let registry = fetch_buckets(&link, role_for(node_identity), view.bucket_n()).await;
     let registry = registry.unwrap_or_else(|| Registry::new(view.bucket_n()));
     Ok((view, registry))
 }
 
-/// What a failed dial says about the way.
-fn obstacle(error: &DialError) -> Obstacle {
+/// Classifies a failed dial.
+fn connect_cause(error: &DialError) -> ConnectCause {
     match error {
-        DialError::Silence => Obstacle::Silence,
-        DialError::Busy => Obstacle::Crowd,
-        DialError::Version => Obstacle::Version,
-        DialError::Clock => Obstacle::Clock,
-        DialError::Revoked => Obstacle::Revocation,
+        DialError::NoResponse => ConnectCause::NoResponse,
+        DialError::Busy => ConnectCause::Busy,
+        DialError::Version => ConnectCause::Version,
+        DialError::Clock => ConnectCause::Clock,
+        DialError::Revoked => ConnectCause::Revoked,
         DialError::Address(_) | DialError::Handshake(_) | DialError::Refused(_) => {
-            Obstacle::Refusal
+            ConnectCause::Refused
         }
     }
 }
 
-/// In which role requests are sent that a client may send too.
-fn role_for(speaks_for: Option<NodeId>) -> Role {
-    if speaks_for.is_some() { Role::Node } else { Role::Client }
+/// Returns the role to use for requests that both clients and nodes may send.
+fn role_for(node_identity: Option<NodeId>) -> Role {
+    if node_identity.is_some() { Role::Node } else { Role::Client }
 }
 
-/// An envelope of somebody who knows nothing of the cluster yet.
+/// Returns an envelope for requests that are sent before the client has a view.
 fn first_envelope(role: Role) -> Envelope {
     Envelope {
         epoch: Epoch(0),
-        left_ms: VIEW_LIMIT_MS,
+        remaining_ms: VIEW_TIMEOUT_MS,
         operation: 0,
         bucket: BucketId([0; 16]),
         trace: false,
@@ -268,31 +274,35 @@ fn first_envelope(role: Role) -> Envelope {
 }
 
 async fn fetch_buckets(link: &Link, role: Role, replicas: u8) -> Option<Registry> {
-    let request = Request::Buckets(BucketsQuery { have: 0 });
+    let request = Request::Buckets(BucketsQuery { known_digest: 0 });
     let envelope = first_envelope(role);
-    let call = link.call(Lane::Control, &envelope, &request);
-    let limit = Duration::from_millis(u64::from(VIEW_LIMIT_MS));
+    let call = link.call(Channel::Control, &envelope, &request);
+    let limit = Duration::from_millis(u64::from(VIEW_TIMEOUT_MS));
     match tokio::time::timeout(limit, call).await {
-        Ok(Ok((_, Reply::Buckets(known)))) => Registry::decode(&known.registry, replicas).ok(),
+        Ok(Ok((_, Reply::Buckets(reply)))) => Registry::decode(&reply.registry, replicas).ok(),
         Ok(Ok(_) | Err(_)) | Err(_) => None,
     }
 }
 
-pub(crate) async fn fetch_view(link: &Link, role: Role) -> Result<View, (Obstacle, String)> {
+pub(crate) async fn fetch_view(link: &Link, role: Role) -> Result<View, (ConnectCause, String)> {
     let envelope = first_envelope(role);
-    let request = Request::View(ViewQuery { have: 0 });
-    let call = link.call(Lane::Control, &envelope, &request);
-    let limit = Duration::from_millis(u64::from(VIEW_LIMIT_MS));
-    let refusal = |reason: String| Err((Obstacle::Refusal, reason));
+    let request = Request::View(ViewQuery { known_epoch: 0 });
+    let call = link.call(Channel::Control, &envelope, &request);
+    let limit = Duration::from_millis(u64::from(VIEW_TIMEOUT_MS));
+    let refusal = |reason: String| Err((ConnectCause::Refused, reason));
     match tokio::time::timeout(limit, call).await {
         Ok(Ok((_, Reply::View(reply)))) => match postcard::from_bytes(&reply.view) {
-            Ok(Update::View(view)) => Ok(*view),
-            Ok(Update::Entries(_)) => refusal("sent entries to somebody who has no view".into()),
-            Err(error) => refusal(format!("sent no view: {error}")),
+            Ok(ViewUpdate::View(view)) => Ok(*view),
+            Ok(ViewUpdate::Entries(_)) => {
+                refusal("sent view changes instead of a full view".into())
+            }
+            Err(error) => refusal(format!("sent an invalid view: {error}")),
         },
         Ok(Ok((_, Reply::Failed(failure)))) => refusal(failure.to_string()),
-        Ok(Ok(_)) => refusal("sent no view".into()),
+        Ok(Ok(_)) => refusal("replied with something other than a view".into()),
         Ok(Err(error)) => refusal(error.to_string()),
-        Err(_) => Err((Obstacle::Crowd, format!("sent no view within {VIEW_LIMIT_MS} ms"))),
+        Err(_) => {
+            Err((ConnectCause::Busy, format!("did not send a view within {VIEW_TIMEOUT_MS} ms")))
+        }
     }
 }

@@ -1,124 +1,131 @@
-//! What can go wrong between a caller and a cluster.
+//! The error types of the client.
 
 use std::fmt;
 
 use atoll_antientropy::Kind;
 use atoll_ring::QuorumError;
-use atoll_wire::{Effect, ErrorCode, Failure, bucket::Unresolved};
+use atoll_wire::{ErrorCode, Failure, WriteEffect, bucket::ResolveBucketError};
 
 use crate::ProfileError;
 
-/// Why there is no client.
+/// An error while connecting to a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The profile cannot be used.
+    /// The profile is unreadable or invalid.
     #[error(transparent)]
     Profile(#[from] ProfileError),
-    /// Our certificate or key cannot be used.
+    /// The client's certificate or private key is unreadable or invalid.
     #[error(transparent)]
     Identity(#[from] atoll_transport::IdentityError),
-    /// No socket.
+    /// A socket could not be opened.
     #[error("cannot open a socket: {0}")]
     Socket(#[from] std::io::Error),
-    /// The profile names no seeds.
-    #[error("the profile names no seeds")]
+    /// The profile lists no seeds.
+    #[error("the profile lists no seeds")]
     NoSeeds,
-    /// No seed answered as it should.
-    #[error("cannot reach the cluster; tried {}", List(.tried))]
+    /// No seed could be used.
+    #[error("cannot reach the cluster; tried {}", AttemptList(.tried))]
     Unreachable {
-        /// Each address and why it was of no use.
+        /// Each address and the reason why it failed.
         tried: Vec<(String, String)>,
-        /// What to look at first.
-        obstacle: Obstacle,
+        /// The most informative cause among the failures.
+        cause: ConnectCause,
     },
 }
 
-/// What keeps a client from its cluster. Of several, the last here says most.
+/// The cause of a failed connection, ordered from least to most informative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Obstacle {
-    /// Nobody answers.
-    Silence,
-    /// Somebody answers, and does not let us in.
-    Refusal,
+pub enum ConnectCause {
+    /// No node responded.
+    NoResponse,
+    /// A node responded but rejected the connection.
+    Refused,
     /// The nodes run a version whose protocol this client does not support.
     Version,
-    /// Somebody answers, and has too much to do to let us in.
-    Crowd,
-    /// The nodes' certificates are good at another time than our clock shows.
+    /// A node responded but is too busy to accept the connection.
+    Busy,
+    /// The nodes' certificates are not valid at the time that the local clock shows.
     Clock,
-    /// The cluster takes this certificate no longer.
-    Revocation,
+    /// The cluster has revoked the client's certificate.
+    Revoked,
 }
 
-/// Why a request has no answer, or a bad one.
+/// An error from a request.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RequestError {
-    /// The settings contradict each other. Nothing was sent.
+    /// The quorum settings are inconsistent. Nothing was sent.
     #[error(transparent)]
     Quorum(#[from] QuorumError),
-    /// The key or value is over its limit. Nothing was sent.
+    /// The key or value exceeds a limit. Nothing was sent.
     #[error("{0}")]
     Limit(String),
-    /// The bucket's values are of another kind than plain bytes.
-    #[error("the bucket holds values of the kind `{0}`; read them as such")]
+    /// The bucket's values are not plain bytes.
+    #[error("the bucket holds values of kind `{0}`, which cannot be read as plain bytes")]
     OtherKind(Kind),
-    /// There is no snapshot: the keys were changed while they were read, again and again.
-    #[error("the keys were changed while they were read, again and again")]
-    Unsteady,
-    /// The session cannot go on. Nothing was sent.
+    /// A snapshot read failed because the keys changed during every attempt.
+    #[error("cannot read a consistent snapshot: the keys changed during every attempt")]
+    SnapshotConflict,
+    /// The session cannot serve this request. Nothing was sent.
     #[error("{0}")]
     Session(String),
-    /// The bucket's name leads to no bucket, or not to one alone. Nothing was sent.
+    /// The bucket name is unknown or ambiguous. Nothing was sent.
     #[error(transparent)]
-    Bucket(#[from] Unresolved),
-    /// The node that shall coordinate is no member. Nothing was sent.
-    #[error("there is no {node} in this cluster; its nodes are {members}")]
+    Bucket(#[from] ResolveBucketError),
+    /// The requested coordinator is not a member of the cluster. Nothing was sent.
+    #[error("{node} is not a member of this cluster; its nodes are {members}")]
     NoSuchNode {
-        /// Who was named.
+        /// The requested node.
         node: String,
-        /// Who there is.
+        /// The members of the cluster.
         members: String,
     },
-    /// The nodes refuse most of what this client asks for, so it has not even sent this. See [`Options::insist`](crate::Options::insist).
-    #[error("not sent: the nodes have too much to do and refuse most of what this client asks for")]
-    HeldBack,
-    /// No node that could coordinate can be reached. Nothing was sent.
-    #[error("cannot reach {}", List(.tried))]
+    /// The client throttled the request because the nodes are rejecting most requests as
+    /// overloaded. Nothing was sent. See
+    /// [`Options::bypass_throttle`](crate::Options::bypass_throttle).
+    #[error(
+        "request not sent: the client is throttling because the nodes are overloaded and \
+             reject most of its requests"
+    )]
+    Throttled,
+    /// No possible coordinator is reachable. Nothing was sent.
+    #[error("cannot reach {}", AttemptList(.tried))]
     Unreachable {
-        /// Each node and why it was of no use.
+        /// Each node and the reason why it failed.
         tried: Vec<(String, String)>,
     },
-    /// The coordinator did not answer in time. A write may have been applied, or may still be.
+    /// The coordinator did not reply in time. A write may have been applied, or may still be
+    /// applied.
     #[error("{node} did not answer within {ms} ms")]
     TimedOut {
-        /// Who was asked.
+        /// The coordinator.
         node: String,
-        /// How long we waited.
+        /// The timeout in milliseconds.
         ms: u32,
     },
-    /// The connection broke while we waited. A write may have been applied, or may still be.
+    /// The connection was lost before the reply arrived. A write may have been applied, or may
+    /// still be applied.
     #[error("the connection to {node} was lost: {reason}")]
     Lost {
-        /// Who was asked.
+        /// The coordinator.
         node: String,
-        /// Why.
+        /// The reason why the connection was lost.
         reason: String,
     },
-    /// The cluster answered with a failure.
+    /// The cluster replied with a failure.
     #[error("{0}")]
     Failed(Box<Failure>),
-    /// The answer makes no sense.
-    #[error("{node} answered nonsense: {reason}")]
-    Nonsense {
-        /// Who was asked.
+    /// The reply was malformed or of an unexpected type.
+    #[error("invalid reply from {node}: {reason}")]
+    InvalidReply {
+        /// The node that sent the reply.
         node: String,
-        /// What was wrong.
+        /// A description of the problem.
         reason: String,
     },
 }
 
 impl RequestError {
-    /// Builds a refusal that the client has determined itself, under one of the cluster's codes.
+    /// Builds a failure that the client detected itself, using one of the cluster's error codes.
     pub(crate) fn refused(code: ErrorCode, detail: String) -> Self {
         RequestError::Failed(Box::new(Failure::refused(code, detail)))
     }
@@ -131,81 +138,83 @@ impl RequestError {
         }
     }
 
-    /// Returns true if the user lacks a grant or the certificate was revoked. A retry cannot succeed.
+    /// Returns true if the user lacks a grant or the certificate was revoked. A retry cannot
+    /// succeed.
     pub fn is_access_denied(&self) -> bool {
         use atoll_transport::{CloseReason, DialError};
         let revocations = [DialError::Revoked.to_string(), CloseReason::Revoked.to_string()];
         match self {
             RequestError::Unreachable { tried } => {
-                tried.iter().any(|(_, why)| revocations.iter().any(|text| why.contains(text)))
+                tried.iter().any(|(_, reason)| revocations.iter().any(|text| reason.contains(text)))
             }
             other => other.code() == Some(ErrorCode::NotPermitted),
         }
     }
 
-    /// The kind of the error in one or two words: the cluster's own word if it answered.
-    pub fn word(&self) -> &'static str {
+    /// Returns a short label for the type of error. For a failure from the cluster, this is the
+    /// label of its error code.
+    pub fn label(&self) -> &'static str {
         match self {
             RequestError::Quorum(_) => "bad quorum",
-            RequestError::Limit(_) => "over a limit",
-            RequestError::OtherKind(_) => "another kind",
-            RequestError::Unsteady => "changes too fast",
+            RequestError::Limit(_) => "limit exceeded",
+            RequestError::OtherKind(_) => "wrong value kind",
+            RequestError::SnapshotConflict => "snapshot conflict",
             RequestError::Bucket(_) => "unknown bucket",
-            RequestError::Session(_) => "session cannot go on",
+            RequestError::Session(_) => "session full",
             RequestError::NoSuchNode { .. } => "no such node",
-            RequestError::HeldBack => "held back",
+            RequestError::Throttled => "throttled",
             RequestError::Unreachable { .. } => "unreachable",
             RequestError::TimedOut { .. } => "timed out",
             RequestError::Lost { .. } => "connection lost",
-            RequestError::Failed(failure) => failure.code.word(),
-            RequestError::Nonsense { .. } => "nonsense answered",
+            RequestError::Failed(failure) => failure.code.as_str(),
+            RequestError::InvalidReply { .. } => "invalid reply",
         }
     }
 
-    /// The revision that is there, if a condition on a strong key was not met.
+    /// Returns the key's current revision if a condition on a strong key was not met.
     pub fn revision(&self) -> Option<u64> {
         match self {
             RequestError::Failed(failure) if failure.code == ErrorCode::ConditionNotMet => {
-                Some(failure.receipt.as_ref()?.agreed.as_ref()?.revision)
+                Some(failure.receipt.as_ref()?.consensus.as_ref()?.revision)
             }
             _ => None,
         }
     }
 
-    /// What a write that ended so has left behind.
-    pub fn effect(&self) -> Effect {
+    /// Returns whether a write that failed with this error was applied.
+    pub fn effect(&self) -> WriteEffect {
         match self {
             RequestError::Quorum(_)
             | RequestError::Limit(_)
             | RequestError::OtherKind(_)
-            | RequestError::Unsteady
+            | RequestError::SnapshotConflict
             | RequestError::Session(_)
             | RequestError::Bucket(_)
             | RequestError::NoSuchNode { .. }
-            | RequestError::HeldBack
-            | RequestError::Unreachable { .. } => Effect::NotApplied,
+            | RequestError::Throttled
+            | RequestError::Unreachable { .. } => WriteEffect::NotApplied,
             RequestError::TimedOut { .. }
             | RequestError::Lost { .. }
-            | RequestError::Nonsense { .. } => Effect::Unknown,
+            | RequestError::InvalidReply { .. } => WriteEffect::Unknown,
             RequestError::Failed(failure) => failure.effect,
         }
     }
 }
 
-/// Who was tried, those with the same reason together.
-struct List<'a>(&'a [(String, String)]);
+/// Formats failed attempts, grouping the nodes that failed for the same reason.
+struct AttemptList<'a>(&'a [(String, String)]);
 
-impl fmt::Display for List<'_> {
+impl fmt::Display for AttemptList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut by_reason: Vec<(&str, Vec<&str>)> = Vec::new();
-        for (who, why) in self.0 {
-            match by_reason.iter_mut().find(|(reason, _)| reason == why) {
-                Some((_, together)) => together.push(who),
-                None => by_reason.push((why, vec![who])),
+        for (node, cause) in self.0 {
+            match by_reason.iter_mut().find(|(reason, _)| reason == cause) {
+                Some((_, nodes)) => nodes.push(node),
+                None => by_reason.push((cause, vec![node])),
             }
         }
-        for (index, (reason, who)) in by_reason.iter().enumerate() {
-            write!(f, "{}{} ({reason})", if index == 0 { "" } else { ", " }, who.join(", "))?;
+        for (index, (reason, nodes)) in by_reason.iter().enumerate() {
+            write!(f, "{}{} ({reason})", if index == 0 { "" } else { ", " }, nodes.join(", "))?;
         }
         Ok(())
     }

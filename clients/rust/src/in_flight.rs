@@ -1,15 +1,17 @@
-//! Which of two nodes has less to do for this client, and which has fallen silent.
+//! Coordinator selection based on the number of in-flight requests and on responsiveness.
 //!
-//! A request goes to the better of two nodes drawn at random, the one with fewer of our requests in flight ("the power of
-//! two choices", Mitzenmacher 1996). Drawn blindly, a node that has died without a word would within milliseconds hold every
-//! worker of a closed loop.
+//! A request goes to whichever of two randomly chosen nodes has fewer of this client's requests in
+//! flight ("the power of two choices", Mitzenmacher 1996). With purely random selection, a node
+//! that died silently would tie up every worker of a closed-loop workload within milliseconds.
 //!
-//! Fewer is not enough. Reads leave a silent node after half of their time, to be repeated elsewhere, and each makes room for a
-//! write, which cannot leave: soon all that a dead node holds of ours are writes that nobody will ever know the end of. So who
-//! holds something of ours and has answered nothing for [`SILENCE`] is asked last.
+//! The count alone is not enough. Reads on an unresponsive node are retried elsewhere after half
+//! their timeout, and each one lowers the count and attracts a write, which cannot be retried. The
+//! dead node would soon hold only writes whose outcome is unknown. A node that has requests in
+//! flight and has not replied for [`UNRESPONSIVE_AFTER`] is therefore tried last.
 //!
-//! So is, for as long as it asks for patience, who refuses because it has too much to do. It answers faster than any other, so by
-//! its count it would always have the least to do, and draw ever more to itself.
+//! An overloaded node is also tried last, for the retry delay that it requested. It rejects
+//! requests faster than other nodes serve them, so it would otherwise always appear least loaded
+//! and attract even more traffic.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -18,62 +20,64 @@ use parking_lot::Mutex;
 use rand::{Rng, seq::SliceRandom as _};
 use tokio::time::Instant;
 
-/// After so long without any answer a node that holds requests of ours gets no more, as long as there are others.
+/// The time without any reply after which a node with requests in flight is tried last.
 ///
-/// Some times what a durable write takes: a node that lives has answered somebody by then. One that is only slow loses nothing,
-/// for its next answer brings it back.
-const SILENCE: Duration = Duration::from_millis(30);
+/// This is a few times the latency of a durable write, so a live node will have replied to some
+/// request by then. A node that is only slow is selected again as soon as it replies.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(30);
 
-/// Requests that are not answered yet, by node.
+/// The in-flight requests of each node.
 #[derive(Clone, Default)]
-pub(crate) struct InFlight(Arc<Mutex<BTreeMap<NodeId, Held>>>, Arc<Mutex<Overloaded>>);
+pub(crate) struct InFlight(Arc<Mutex<BTreeMap<NodeId, NodeInFlight>>>, Arc<Mutex<OverloadedUntil>>);
 
-/// Who has asked for patience, and until when.
-type Overloaded = BTreeMap<NodeId, Instant>;
+/// The overloaded nodes, and the time until which each is avoided.
+type OverloadedUntil = BTreeMap<NodeId, Instant>;
 
-/// What one node holds of ours.
-struct Held {
+/// The in-flight requests of one node.
+struct NodeInFlight {
     requests: u32,
-    /// Its last answer, or when the first of these was sent if that is later.
-    heard: Instant,
+    /// The time of the last reply, or when the first of these requests was sent if that is later.
+    last_activity: Instant,
 }
 
-/// One of them; it counts until this is dropped.
-pub(crate) struct OneMore {
-    all: InFlight,
+/// Counts one request as in flight until it is dropped.
+pub(crate) struct InFlightGuard {
+    tracker: InFlight,
     node: NodeId,
 }
 
 impl InFlight {
-    /// A request is sent.
-    pub(crate) fn send(&self, node: NodeId) -> OneMore {
-        let mut all = self.0.lock();
-        all.entry(node).or_insert_with(|| Held { requests: 0, heard: Instant::now() }).requests +=
-            1;
-        OneMore { all: self.clone(), node }
+    /// Records that a request was sent to a node.
+    pub(crate) fn send(&self, node: NodeId) -> InFlightGuard {
+        let mut loads = self.0.lock();
+        loads
+            .entry(node)
+            .or_insert_with(|| NodeInFlight { requests: 0, last_activity: Instant::now() })
+            .requests += 1;
+        InFlightGuard { tracker: self.clone(), node }
     }
 
-    /// A node has refused a request because it has too much to do, and shall be spared for so long.
-    pub(crate) fn refused(&self, node: NodeId, patience: Duration) {
-        self.1.lock().insert(node, Instant::now() + patience);
+    /// Records that a node rejected a request as overloaded, and avoids it for `retry_after`.
+    pub(crate) fn mark_overloaded(&self, node: NodeId, retry_after: Duration) {
+        self.1.lock().insert(node, Instant::now() + retry_after);
     }
 
-    /// Puts nodes in the order in which they are to be asked: at random, but the silent and the overloaded ones last, and the better of the first
-    /// two first.
-    pub(crate) fn draw(&self, nodes: &mut [NodeId], dice: &mut impl Rng) {
-        nodes.shuffle(dice);
-        let all = self.0.lock();
+    /// Orders nodes for a request: randomly, but with unresponsive and overloaded nodes last and
+    /// the less loaded of the first two in front.
+    pub(crate) fn order_by_load(&self, nodes: &mut [NodeId], rng: &mut impl Rng) {
+        nodes.shuffle(rng);
+        let loads = self.0.lock();
         let mut overloaded = self.1.lock();
         if !overloaded.is_empty() {
             overloaded.retain(|_, until| Instant::now() < *until);
         }
-        let silent = |node: &NodeId| {
+        let is_avoided = |node: &NodeId| {
             overloaded.contains_key(node)
-                || all.get(node).is_some_and(|it| it.heard.elapsed() > SILENCE)
+                || loads.get(node).is_some_and(|it| it.last_activity.elapsed() > UNRESPONSIVE_AFTER)
         };
-        nodes.sort_by_cached_key(silent);
+        nodes.sort_by_cached_key(is_avoided);
         if let [first, second, ..] = nodes {
-            let load = |node| (silent(node), all.get(node).map_or(0, |held| held.requests));
+            let load = |node| (is_avoided(node), loads.get(node).map_or(0, |entry| entry.requests));
             if load(second) < load(first) {
                 std::mem::swap(first, second);
             }
@@ -81,22 +85,22 @@ impl InFlight {
     }
 }
 
-impl OneMore {
-    /// It was answered, well or badly.
+impl InFlightGuard {
+    /// Records that the node replied, whether with success or with a failure.
     pub(crate) fn answered(&self) {
-        let mut all = self.all.0.lock();
-        if let Some(held) = all.get_mut(&self.node) {
-            held.heard = Instant::now();
+        let mut loads = self.tracker.0.lock();
+        if let Some(entry) = loads.get_mut(&self.node) {
+            entry.last_activity = Instant::now();
         }
     }
 }
 
-impl Drop for OneMore {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        let mut all = self.all.0.lock();
-        match all.get_mut(&self.node) {
-            Some(held) if held.requests > 1 => held.requests -= 1,
-            Some(_) | None => drop(all.remove(&self.node)),
+        let mut loads = self.tracker.0.lock();
+        match loads.get_mut(&self.node) {
+            Some(entry) if entry.requests > 1 => entry.requests -= 1,
+            Some(_) | None => drop(loads.remove(&self.node)),
         }
     }
 }
@@ -107,90 +111,91 @@ mod tests {
 
     use super::*;
 
-    /// Sixty-four workers, three nodes, one of which dies with its share: of a thousand requests drawn from then on it gets
-    /// a few, while the others answer. Drawn blindly it would get them all to itself.
+    /// With 64 workers and three nodes, one node dies with its share of the requests. It receives
+    /// only a few of the next thousand. With random selection it would end up with all the workers.
     #[tokio::test(start_paused = true)]
-    async fn who_does_not_answer_gets_little_more() {
-        let (in_flight, mut dice) = (InFlight::default(), SmallRng::seed_from_u64(1));
+    async fn dead_node_receives_few_additional_requests() {
+        let (in_flight, mut rng) = (InFlight::default(), SmallRng::seed_from_u64(1));
         let mut nodes = [1, 2, 3].map(NodeId);
         let dead = NodeId(2);
-        let mut held: Vec<OneMore> = (0..21).map(|_| in_flight.send(dead)).collect();
-        let mut answering: Vec<OneMore> =
+        let mut stuck: Vec<InFlightGuard> = (0..21).map(|_| in_flight.send(dead)).collect();
+        let mut answering: Vec<InFlightGuard> =
             (0..43).map(|index| in_flight.send(NodeId(1 + 2 * (index % 2)))).collect();
         for index in 0..1000 {
-            let place = index % answering.len();
-            drop(answering.swap_remove(place));
-            in_flight.draw(&mut nodes, &mut dice);
+            let position = index % answering.len();
+            drop(answering.swap_remove(position));
+            in_flight.order_by_load(&mut nodes, &mut rng);
             let sent = in_flight.send(nodes[0]);
-            if nodes[0] == dead { held.push(sent) } else { answering.push(sent) }
+            if nodes[0] == dead { stuck.push(sent) } else { answering.push(sent) }
         }
-        assert!((21..=26).contains(&held.len()), "{}", held.len());
-        drop((held, answering));
-        assert!(in_flight.0.lock().is_empty(), "whoever is answered is forgotten");
+        assert!((21..=26).contains(&stuck.len()), "{}", stuck.len());
+        drop((stuck, answering));
+        assert!(in_flight.0.lock().is_empty(), "nodes without in-flight requests are removed");
     }
 
-    /// A node dies with ten reads and ten writes of ours. The reads leave it, and although it has by far the least to do now
-    /// nothing takes their place; it is asked again when the others are silent too, and first of all when it has answered.
+    /// A node dies with ten reads and ten writes in flight. After the reads are abandoned it has by
+    /// far the lowest load, but is still ordered last. It is selected again when the others are
+    /// unresponsive too, and comes first once it replies.
     #[tokio::test(start_paused = true)]
-    async fn who_is_silent_is_asked_last() {
-        let (in_flight, mut dice) = (InFlight::default(), SmallRng::seed_from_u64(1));
+    async fn unresponsive_node_is_ordered_last() {
+        let (in_flight, mut rng) = (InFlight::default(), SmallRng::seed_from_u64(1));
         let (dead, others) = (NodeId(2), [NodeId(1), NodeId(3)]);
         let mut nodes = [1, 2, 3].map(NodeId);
         let (reads, writes): (Vec<_>, Vec<_>) =
             (0..10).map(|_| (in_flight.send(dead), in_flight.send(dead))).unzip();
-        tokio::time::advance(SILENCE * 2).await;
+        tokio::time::advance(UNRESPONSIVE_AFTER * 2).await;
         drop(reads);
-        let busy: Vec<OneMore> = (0..40).map(|at| in_flight.send(others[at % 2])).collect();
+        let busy: Vec<InFlightGuard> = (0..40).map(|at| in_flight.send(others[at % 2])).collect();
         for _ in 0..100 {
-            in_flight.draw(&mut nodes, &mut dice);
+            in_flight.order_by_load(&mut nodes, &mut rng);
             assert_eq!(nodes[2], dead);
         }
-        tokio::time::advance(SILENCE * 2).await; // now nobody has answered
+        tokio::time::advance(UNRESPONSIVE_AFTER * 2).await; // Now all nodes are unresponsive.
         let mut first = std::collections::BTreeSet::new();
         for _ in 0..100 {
-            in_flight.draw(&mut nodes, &mut dice);
+            in_flight.order_by_load(&mut nodes, &mut rng);
             first.insert(nodes[0]);
         }
         assert!(first.contains(&dead));
         writes[0].answered();
-        in_flight.draw(&mut nodes, &mut dice);
+        in_flight.order_by_load(&mut nodes, &mut rng);
         assert_eq!(nodes[0], dead);
         drop(busy);
     }
 
-    /// One of three nodes refuses whatever it is sent, at once and for 100 ms; the others have more and more to do. Of a
-    /// thousand requests in a second it gets one in each tenth of it. By its count alone it would get two of three.
+    /// One of three nodes immediately rejects every request with a retry delay of 100 ms, while the
+    /// load on the others grows. Of a thousand requests in one second it receives one per 100 ms.
+    /// By load alone it would receive two thirds.
     #[tokio::test(start_paused = true)]
-    async fn who_refuses_draws_nothing_to_itself() {
-        let (in_flight, mut dice) = (InFlight::default(), SmallRng::seed_from_u64(1));
+    async fn overloaded_node_does_not_attract_requests() {
+        let (in_flight, mut rng) = (InFlight::default(), SmallRng::seed_from_u64(1));
         let mut nodes = [1, 2, 3].map(NodeId);
-        let (mut refused, mut held) = (0, Vec::new());
+        let (mut refused, mut pending) = (0, Vec::new());
         for _ in 0..1000 {
-            in_flight.draw(&mut nodes, &mut dice);
+            in_flight.order_by_load(&mut nodes, &mut rng);
             let sent = in_flight.send(nodes[0]);
             sent.answered();
             if nodes[0] == NodeId(2) {
-                in_flight.refused(nodes[0], Duration::from_millis(100));
+                in_flight.mark_overloaded(nodes[0], Duration::from_millis(100));
                 refused += 1;
             } else {
-                held.push(sent);
+                pending.push(sent);
             }
             tokio::time::advance(Duration::from_millis(1)).await;
         }
         assert!((5..=10).contains(&refused), "{refused}");
     }
 
-    /// Among equals all orders come.
     #[tokio::test(start_paused = true)]
-    async fn equals_come_in_any_order() {
-        let (in_flight, mut dice) = (InFlight::default(), SmallRng::seed_from_u64(1));
-        let mut seen = std::collections::BTreeSet::new();
+    async fn equally_loaded_nodes_appear_in_every_order() {
+        let (in_flight, mut rng) = (InFlight::default(), SmallRng::seed_from_u64(1));
+        let mut orders = std::collections::BTreeSet::new();
         let mut nodes = [1, 2, 3].map(NodeId);
         for _ in 0..200 {
-            in_flight.draw(&mut nodes, &mut dice);
-            seen.insert(nodes);
+            in_flight.order_by_load(&mut nodes, &mut rng);
+            orders.insert(nodes);
         }
-        assert_eq!(seen.len(), 6);
-        in_flight.draw(&mut [], &mut dice);
+        assert_eq!(orders.len(), 6);
+        in_flight.order_by_load(&mut [], &mut rng);
     }
 }

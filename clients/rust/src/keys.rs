@@ -1,35 +1,37 @@
-//! Listing the keys of a bucket, a page at a time.
+//! Paginated listing of the keys in a bucket.
 
 use atoll_ring::Token;
-use atoll_wire::{ErrorCode, List, PageToken, Reply, Request, limits::LIST_KEYS_MAX};
+use atoll_wire::{ErrorCode, ListRequest, PageToken, Reply, Request, limits::LIST_KEYS_MAX};
 use bytes::Bytes;
 
-use crate::{Client, Options, RequestError, request::nonsense};
+use crate::{Client, Options, RequestError, request::invalid_reply};
 
-/// A page of keys. It took a scan of some partitions; a whole listing scans all of them.
+/// One page of keys. Each page scans some partitions, and a complete listing scans all of them.
 #[derive(Clone, Debug)]
 pub struct KeysPage {
-    /// Keys that have a value, in the order of the ring.
+    /// The keys that have a value, in ring order.
     pub keys: Vec<Bytes>,
-    /// Where the next page begins; none = this was the last. Good as long as the bucket.
+    /// The token for the next page, or `None` if this is the last page. It is valid for as long as
+    /// the bucket exists.
     pub next: Option<Bytes>,
-    /// Rows that nodes have looked at for it.
+    /// The number of rows that nodes scanned for this page.
     pub scanned: u32,
-    /// Partitions that are done.
+    /// The number of partitions that are completely listed.
     pub partitions_done: u32,
-    /// Partitions there are.
+    /// The total number of partitions.
     pub partitions: u32,
 }
 
-/// A cursor is a token of the ring without its lowest bits, so that a double holds it exactly.
+/// A cursor is a ring token without its lowest bits, so that a double can represent it exactly.
 const CURSOR_SHIFT: u32 = 12;
 
-/// The fewest keys asked for from a cursor. A page must get past all keys that share its cursor.
+/// The minimum page size for a cursor. A page must extend past all keys that share its cursor.
 const CURSOR_KEYS_MIN: usize = 16;
 
 impl Client {
-    /// Like [`Client::keys`], for callers that can keep only a number between pages. Returns about `limit` keys and the next
-    /// cursor, which is below 2^52. A listing begins and ends with 0, and has no key twice.
+    /// Like [`Client::keys`], for callers that can store only a number between pages. Returns about
+    /// `limit` keys and the next cursor, which is below 2^52. A listing starts and ends with cursor
+    /// 0 and contains no duplicates.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -42,25 +44,26 @@ impl Client {
         let bucket = self.bucket(options).await?.id;
         let scope = PageToken::scope(self.view().cluster(), bucket);
         let token = Token(cursor.checked_mul(1 << CURSOR_SHIFT).ok_or_else(|| {
-            let detail = format!("no listing returns the cursor {cursor}; start again at 0");
+            let detail = format!("invalid cursor {cursor}; restart the listing at 0");
             RequestError::refused(ErrorCode::BadPage, detail)
         })?);
         let from = PageToken::at(self.view().partition(token).0, token.0).encode(scope, b"");
         let mut page = self.keys(b"", Some(&from), limit.max(CURSOR_KEYS_MIN), options).await?;
         let Some(next) = page.next else { return Ok((page.keys, 0)) };
         let next = PageToken::decode(&next, scope, b"").map_err(|error| {
-            RequestError::Nonsense { node: "the coordinator".into(), reason: error.to_string() }
+            RequestError::InvalidReply { node: "the coordinator".into(), reason: error.to_string() }
         })?;
         let next = next.token(page.partitions) >> CURSOR_SHIFT;
-        page.keys.retain(|key| Token::of(&bucket.0, key).0 >> CURSOR_SHIFT < next);
+        page.keys.retain(|key| Token::for_key(&bucket.0, key).0 >> CURSOR_SHIFT < next);
         Ok((page.keys, next))
     }
 
-    /// The next page of the keys that begin with `prefix`, at most [`LIST_KEYS_MAX`] of them; maybe none, because the work for
-    /// one page is bounded. `page` is where the page before ended.
+    /// Returns the next page of keys that start with `prefix`. Pass the previous page's
+    /// [`KeysPage::next`] as `page`. A page has at most [`LIST_KEYS_MAX`] keys and may be empty,
+    /// because the work per page is bounded.
     ///
     /// # Errors
-    /// See [`RequestError`]. A page of another bucket or prefix is refused.
+    /// See [`RequestError`]. A page token from another bucket or prefix is rejected.
     pub async fn keys(
         &self,
         prefix: &[u8],
@@ -68,18 +71,22 @@ impl Client {
         limit: usize,
         options: &Options,
     ) -> Result<KeysPage, RequestError> {
-        let list = Request::List(List {
+        let list = Request::List(ListRequest {
             prefix: Bytes::copy_from_slice(prefix),
             page: page.cloned().unwrap_or_default(),
-            limit: u16::try_from(limit.clamp(1, LIST_KEYS_MAX)).expect("it fits"),
+            limit: u16::try_from(limit.clamp(1, LIST_KEYS_MAX)).expect("LIST_KEYS_MAX fits in u16"),
             quorum: options.quorum,
         });
         let bucket = self.bucket(options).await?;
-        // any node may answer: the partitions are spread over all of them
-        let (node, reply) = self.send_about(&bucket, &Bytes::new(), &list, options).await?;
-        let Reply::Listed(listed) = reply else { return Err(nonsense(node, "no keys")) };
+        // Any node can coordinate, because the partitions are spread over all of them.
+        let (node, reply) = self.send_in_bucket(&bucket, &Bytes::new(), &list, options).await?;
+        let Reply::Listed(listed) = reply else {
+            return Err(invalid_reply(node, "expected a list of keys"));
+        };
         Ok(KeysPage {
-            keys: listed.read().ok_or_else(|| nonsense(node, "these are no keys"))?,
+            keys: listed
+                .decode_keys()
+                .ok_or_else(|| invalid_reply(node, "malformed list of keys"))?,
             next: (!listed.page.is_empty()).then_some(listed.page),
             scanned: listed.scanned,
             partitions_done: listed.partitions.0,

@@ -1,8 +1,9 @@
-//! The Rust client that others embed.
+//! The Rust client library for Atoll.
 //!
-//! [`Client::connect`] takes a [`Profile`] (addresses of any nodes, and who we are), learns the view from the first node
-//! that answers, and keeps connections to all members. Each request goes to an owner of its key; the owner coordinates.
-//! Every answer brings the values or the effect, a context to hand back with the next write, and a receipt.
+//! [`Client::connect`] takes a [`Profile`] (seed addresses and credentials), fetches the cluster
+//! view from the first node that responds, and keeps connections to all members. Each request is
+//! sent to an owner of its key, which coordinates it. Every reply contains the result, a causal
+//! context to pass to the next write, and a receipt that lists the replicas involved.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -26,13 +27,13 @@ mod log;
 mod many;
 mod operator;
 mod options;
+mod prewrite_read;
 mod probe;
 mod profile;
 mod request;
 mod retries;
 mod ring;
 mod seeds;
-mod seen;
 mod send;
 mod session;
 mod strong;
@@ -41,31 +42,35 @@ mod transaction;
 mod watch;
 
 pub use atoll_antientropy::{
-    Actor, Context, ContextToken, Dot, Field, FieldChange, Increment, Kind, Operation, Reading,
-    Sibling,
+    Actor, CausalContext, ContextToken, Dot, FieldChange, Increment, Kind, MapField, Operation,
+    ReadValue, Sibling,
 };
-pub use atoll_paxos::{Condition, LockNumber};
-pub use atoll_ring::{Because, Consistency, Level, Loss, NodeId, QuorumRequest, Tolerance, View};
+pub use atoll_paxos::{ChangeCondition, LockNumber};
+pub use atoll_ring::{
+    Consistency, ConsistencyLevel, EventualReason, LossTolerance, NodeId, QuorumRequest, Tolerance,
+    View,
+};
 pub use atoll_wire::{
-    Agreement, BucketChanged, BucketId, Deed, Dump, Dumped, DumpedRow, Effect, ErrorCode, Expected,
-    Explained, Failure, Health, LegsReport, Measured, MoveReport, MovesReport, NodeLegs,
-    NodeStatus, Outcome, PartitionRepair, PeerStatus, Promise, Receipt, Remains, Repair, Replica,
-    ReplicaReport, RowKind, Step, Times, Trace,
+    BucketChangeReply, BucketId, ConsensusResult, DumpReply, DumpRequest, DumpedRow, ErrorCode,
+    ExplainReply, Failure, Guarantee, HopLatencyReport, LatencyEstimate, LatencySummary,
+    MoveReport, MovesReport, NodeHopLatencies, NodeStatus, PartitionRepair, PeerStatus,
+    ReadRepairMode, Receipt, ReplicaHealth, ReplicaInfo, ReplicaOutcome, ReplicaReport,
+    ResidualReport, RowKind, SparseHistogram, Trace, TraceEvent, TraceStep, WriteEffect,
 };
 
 pub use atoll_wire::bucket;
 pub use connect::Client;
-pub use error::{ConnectError, Obstacle, RequestError};
+pub use error::{ConnectCause, ConnectError, RequestError};
 pub use keys::KeysPage;
-pub use lock::{Holder, Lock, LockError};
-pub use log::{Entry, Log, Page};
+pub use lock::{Lock, LockError, LockHolder};
+pub use log::{Log, LogEntry, LogPage};
 pub use many::KeyChange;
 pub use options::{Options, TIMEOUT, Ttl};
+pub use prewrite_read::{MissedOwners, PrewriteRead};
 pub use probe::{StalenessPoint, StalenessProbe};
 pub use profile::{Profile, ProfileError, ProfileFile};
-pub use request::{After, Explanation, GetReply, ReadReply, Value, WriteReply};
+pub use request::{Explanation, GetReply, ReadReply, SiblingValue, UpdatedValue, WriteReply};
 pub use ring::ProposeError;
-pub use seen::{Missed, Seen};
 pub use session::{
     SESSION_KEYS_MAX, Session, SessionState,
     file::{SessionFile, SessionFileError},

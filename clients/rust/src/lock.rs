@@ -1,11 +1,16 @@
-//! Locks: a strong key whose value says who holds it, and for how long without a word of life.
+//! Distributed locks. A lock is a strong key whose value contains the holder and the lease duration
+//! (TTL).
 //!
-//! **No clock of a node decides anything.** Whoever wants a lock that is held watches it. If it stays as it is for its time to live, counted by the
-//! watcher from when it first saw it so, the watcher takes it, on condition of the revision that it saw: of several one succeeds.
+//! **Locks do not depend on any node's clock.** A client that wants a held lock watches it. If the
+//! key does not change for one TTL, measured by that client from when it first saw this revision,
+//! the client takes the lock with a write that is conditional on the revision. Only one of several
+//! contenders succeeds.
 //!
-//! So a holder that was paused may believe too long that it still holds the lock. What protects is the **token**, made of the revision at which the lock was taken
-//! and its [`LockNumber`]. It rises with each holder. Whatever is done under the lock names it, and whoever has seen a greater one refuses.
-//! (Lamport's tickets; Kleppmann, "How to do distributed locking", 2016, calls it fencing.)
+//! A paused holder may therefore wrongly assume that it still holds the lock. Safety comes from the
+//! **fencing token**, which is derived from the revision at which the lock was acquired and its
+//! [`LockNumber`], and increases with each holder. Every operation under the lock carries the
+//! token, and a resource that has seen a higher token rejects the operation. (See Lamport's
+//! tickets, and Kleppmann, "How to do distributed locking", 2016.)
 
 use std::time::Duration;
 
@@ -15,68 +20,72 @@ use atoll_wire::bucket::DEFAULT_BUCKET;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::{Client, Condition, Effect, ErrorCode, Options, ReadReply, Reading, RequestError};
+use crate::{
+    ChangeCondition, Client, ErrorCode, Options, ReadReply, ReadValue, RequestError, WriteEffect,
+};
 
-/// The pause after an attempt that came to nothing because the owners could not agree.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The delay after an attempt that failed because the owners could not reach consensus.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Who holds a lock.
+/// The holder of a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holder {
-    /// What it calls itself.
+pub struct LockHolder {
+    /// The name that the holder chose.
     pub name: String,
-    /// Its fencing token: greater than that of any holder before.
+    /// The holder's fencing token, which is greater than that of every previous holder.
     pub token: u64,
-    /// It holds the lock for as long after its last word of life.
+    /// The lease duration, counted from the last renewal.
     pub ttl: Duration,
-    /// Drawn at random for each time that a lock is taken.
+    /// A random ID for this acquisition of the lock.
     id: u64,
 }
 
-/// A lock that is held. It is renewed by its holder, and given back by [`Lock::release`]; dropped without that it runs out.
+/// A held lock. The holder must call [`Lock::renew`] periodically and [`Lock::release`] when done.
+/// If it is dropped without being released, the lock expires after its TTL.
 pub struct Lock<'a> {
     client: &'a Client,
     key: Bytes,
     options: Options,
     number: LockNumber,
-    holder: Holder,
+    holder: LockHolder,
     revision: u64,
-    /// When the last word of life was sent that is known to have been heard.
+    /// The time at which the last acknowledged renewal was sent.
     confirmed: Instant,
-    /// When the first one after it was sent of which that is not known.
+    /// The time at which the first later, unacknowledged renewal was sent.
     unconfirmed: Option<Instant>,
 }
 
-/// The lock as somebody else has it.
-struct Seen {
+/// A lock that another client holds, as last observed.
+struct ObservedLock {
     revision: u64,
-    holder: Holder,
-    /// When it is free, if it stays as it is.
-    runs_out: Instant,
-    /// Whether its holder has given a word of life since we came.
-    lives: bool,
+    holder: LockHolder,
+    /// The time at which the lock expires unless it is renewed.
+    expires_at: Instant,
+    /// True if the lock has changed since this client started waiting, which shows that its holder
+    /// is alive.
+    was_renewed: bool,
 }
 
-/// Why there is no lock.
+/// An error from a lock operation.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Somebody else has it.
-    #[error("the lock is held by {}, with token {}", .0.name, .0.token)]
-    Held(Holder),
-    /// The key has a value that no lock has.
-    #[error("the key holds something else than a lock, at revision {revision}")]
-    NoLock {
-        /// What is there.
+    /// Another client holds the lock.
+    #[error("the lock is held by {}, with fencing token {}", .0.name, .0.token)]
+    Held(LockHolder),
+    /// The key's value is not a lock.
+    #[error("the key's value at revision {revision} is not a lock")]
+    NotALock {
+        /// The revision of the value.
         revision: u64,
     },
-    /// The owners of the key cannot be asked.
+    /// A request to the key's owners failed.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
 
 impl Client {
-    /// Takes a lock: a key of a strong bucket. While somebody else holds it, waits until `deadline`, and in any case until it is clear whether the
-    /// holder lives: it gives a word of life within its time to live, or the lock is free.
+    /// Acquires a lock, which is a key in a strong bucket. If another client holds it, waits until
+    /// `deadline`, but at least until the holder either renews the lock or lets its TTL expire.
     ///
     /// ```no_run
     /// # async fn example(client: atoll_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -86,8 +95,8 @@ impl Client {
     /// use tokio::time::Instant;
     ///
     /// let options = Options { bucket: Some("locks".into()), ..Options::default() };
-    /// let soon = Instant::now() + Duration::from_secs(60);
-    /// let lock = client.lock(b"nightly", "host 7", Duration::from_secs(15), soon, &options).await?;
+    /// let deadline = Instant::now() + Duration::from_secs(60);
+    /// let lock = client.lock(b"nightly", "host 7", Duration::from_secs(15), deadline, &options).await?;
     /// println!("work with token {}, and renew it every 5 s", lock.token());
     /// lock.release().await?;
     /// # Ok(())
@@ -95,7 +104,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// See [`LockError`]. What cannot be known, because an answer was lost, is asked until it is.
+    /// See [`LockError`]. If a reply is lost, the client retries until it knows the outcome.
     pub async fn lock(
         &self,
         key: &[u8],
@@ -109,82 +118,90 @@ impl Client {
             client: self,
             key: Bytes::copy_from_slice(key),
             options: options.clone(),
-            number: number(key, options),
-            holder: Holder { name: name.to_owned(), token: 0, ttl, id: rand::random() },
+            number: lock_number(key, options),
+            holder: LockHolder { name: name.to_owned(), token: 0, ttl, id: rand::random() },
             revision: 0,
             confirmed: Instant::now(),
             unconfirmed: None,
         };
-        let mut seen: Option<Seen> = None;
+        let mut observed: Option<ObservedLock> = None;
         loop {
-            let state = match &seen {
+            let state = match &observed {
                 None => Some(watch.next().await),
-                Some(Seen { runs_out, lives, .. }) => {
-                    let until = if *lives { deadline.min(*runs_out) } else { *runs_out };
+                Some(ObservedLock { expires_at, was_renewed, .. }) => {
+                    let until = if *was_renewed { deadline.min(*expires_at) } else { *expires_at };
                     timeout_at(until, watch.next()).await.ok()
                 }
             };
             let is_late = Instant::now() >= deadline;
-            let free = match (state, seen.take()) {
-                (Some(Ok(found)), before) => match Holder::of(&found, lock.number)? {
+            let free_revision = match (state, observed.take()) {
+                (Some(Ok(found)), previous) => match LockHolder::from_reply(&found, lock.number)? {
                     (revision, None) => revision,
-                    // the answer to our own attempt was lost
+                    // Our own attempt succeeded, but its reply was lost.
                     (revision, Some(holder)) if holder.id == lock.holder.id => {
-                        lock.heard_at(revision);
-                        return lock.taken();
+                        lock.confirm_at(revision);
+                        return lock.into_acquired();
                     }
-                    (_, Some(holder)) if before.is_some() && is_late => {
+                    (_, Some(holder)) if previous.is_some() && is_late => {
                         return Err(LockError::Held(holder));
                     }
                     (revision, Some(holder)) => {
-                        let runs_out = Instant::now() + holder.ttl;
-                        seen = Some(Seen { revision, holder, runs_out, lives: before.is_some() });
+                        let expires_at = Instant::now() + holder.ttl;
+                        observed = Some(ObservedLock {
+                            revision,
+                            holder,
+                            expires_at,
+                            was_renewed: previous.is_some(),
+                        });
                         continue;
                     }
                 },
-                (Some(Err(error)), _) if is_late || is_final(&error) => {
-                    return Err(lock.given_up(error).await);
+                (Some(Err(error)), _) if is_late || is_permanent(&error) => {
+                    return Err(lock.abandon(error).await);
                 }
-                (Some(Err(_)), before) => {
-                    seen = before;
-                    continue; // the watch goes on
+                (Some(Err(_)), previous) => {
+                    observed = previous;
+                    continue; // Keep watching.
                 }
-                (None, Some(before)) if Instant::now() >= before.runs_out => before.revision,
-                (None, Some(Seen { holder, .. })) => return Err(LockError::Held(holder)),
+                (None, Some(previous)) if Instant::now() >= previous.expires_at => {
+                    previous.revision
+                }
+                (None, Some(ObservedLock { holder, .. })) => return Err(LockError::Held(holder)),
                 (None, None) => continue,
             };
-            match lock.put(free).await {
-                Ok(true) => return lock.taken(),
-                Ok(false) => {} // somebody was faster
-                Err(error) if is_late || is_final(&error) => {
-                    return Err(lock.given_up(error).await);
+            match lock.put(free_revision).await {
+                Ok(true) => return lock.into_acquired(),
+                Ok(false) => {} // Another client acquired it first.
+                Err(error) if is_late || is_permanent(&error) => {
+                    return Err(lock.abandon(error).await);
                 }
-                Err(_) => sleep(PAUSE).await,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
             watch = self.watch(key, None, options);
         }
     }
 
-    /// Takes a lock away from its holder, whoever that is, and gives it; nobody, if the lock is free.
+    /// Forcibly releases a lock and returns its holder, or `None` if the lock was free.
     ///
     /// # Errors
-    /// See [`LockError`]; held, if somebody else has taken it meanwhile.
+    /// See [`LockError`]. Returns [`LockError::Held`] if another client acquired the lock in the
+    /// meantime.
     pub async fn break_lock(
         &self,
         key: &[u8],
         options: &Options,
-    ) -> Result<Option<Holder>, LockError> {
-        let mut meant = None;
+    ) -> Result<Option<LockHolder>, LockError> {
+        let mut target_id = None;
         loop {
             let (revision, holder) =
-                Holder::of(&self.read(key, options).await?, number(key, options))?;
+                LockHolder::from_reply(&self.read(key, options).await?, lock_number(key, options))?;
             let Some(holder) = holder else { return Ok(None) };
-            if *meant.get_or_insert(holder.id) != holder.id {
+            if *target_id.get_or_insert(holder.id) != holder.id {
                 return Err(LockError::Held(holder));
             }
             match self.clear(key, revision, options).await {
                 Ok(()) => return Ok(Some(holder)),
-                Err(error) if is_other_revision(&error) => {} // it was renewed
+                Err(error) if is_revision_mismatch(&error) => {} // The lock was renewed.
                 Err(error) => return Err(error.into()),
             }
         }
@@ -196,11 +213,11 @@ impl Client {
         revision: u64,
         options: &Options,
     ) -> Result<(), RequestError> {
-        let options = Options { only_if: Condition::Revision(revision), ..options.clone() };
+        let options = Options { only_if: ChangeCondition::Revision(revision), ..options.clone() };
         self.change(key, &Operation::Clear, None, &options).await.map(drop)
     }
 
-    /// Who holds a lock; nobody, if it is free.
+    /// Returns the holder of a lock, or `None` if the lock is free.
     ///
     /// # Errors
     /// See [`LockError`].
@@ -208,43 +225,46 @@ impl Client {
         &self,
         key: &[u8],
         options: &Options,
-    ) -> Result<Option<Holder>, LockError> {
-        Ok(Holder::of(&self.read(key, options).await?, number(key, options))?.1)
+    ) -> Result<Option<LockHolder>, LockError> {
+        Ok(LockHolder::from_reply(&self.read(key, options).await?, lock_number(key, options))?.1)
     }
 }
 
 impl Lock<'_> {
-    /// What goes with everything that is done under the lock.
+    /// Returns the fencing token, which must accompany every operation performed under the lock.
     pub fn token(&self) -> u64 {
         self.holder.token
     }
 
-    /// Until when nobody else takes the lock, by our own clock.
+    /// Returns the time, on the local clock, before which no other client will take over the lock.
     pub fn holds_until(&self) -> Instant {
         self.confirmed + self.holder.ttl
     }
 
-    /// Gives a word of life. `false`: somebody else has taken the lock.
+    /// Renews the lease. Returns false if another client has taken the lock.
     ///
     /// # Errors
-    /// It is not known whether it was heard; it can be repeated.
+    /// The renewal may or may not have been applied. It is safe to retry.
     pub async fn renew(&mut self) -> Result<bool, RequestError> {
         self.put(self.revision).await
     }
 
-    /// Gives the lock back. `false`: somebody else had taken it.
+    /// Releases the lock. Returns false if another client had already taken it.
     ///
     /// # Errors
-    /// It may still be held, and runs out then.
+    /// The lock may still be held, in which case it expires after its TTL.
     pub async fn release(mut self) -> Result<bool, RequestError> {
         loop {
             match self.client.clear(&self.key, self.revision, &self.options).await {
                 Ok(()) => return Ok(true),
-                Err(error) if is_other_revision(&error) => {}
+                Err(error) if is_revision_mismatch(&error) => {}
                 Err(error) => return Err(error),
             }
-            // a word of life that nobody waited for may have been heard
-            match Holder::of(&self.client.read(&self.key, &self.options).await?, self.number) {
+            // An abandoned renewal may have been applied.
+            match LockHolder::from_reply(
+                &self.client.read(&self.key, &self.options).await?,
+                self.number,
+            ) {
                 Ok((revision, Some(holder)))
                     if holder.id == self.holder.id && revision != self.revision =>
                 {
@@ -255,7 +275,8 @@ impl Lock<'_> {
         }
     }
 
-    /// Writes our name in place of a revision. Whether the lock is ours then.
+    /// Writes this holder if the key is at `revision`. Returns true if this client holds the lock
+    /// afterwards.
     async fn put(&mut self, revision: u64) -> Result<bool, RequestError> {
         let sent = Instant::now();
         self.unconfirmed.get_or_insert(sent);
@@ -263,47 +284,50 @@ impl Lock<'_> {
         let put = self.client.compare_and_set(&self.key, revision, value, &self.options).await;
         let error = match put {
             Ok(stored) => {
-                self.revision = stored.receipt.agreed.map_or(0, |agreed| agreed.revision);
+                self.revision = stored.receipt.consensus.map_or(0, |agreed| agreed.revision);
                 (self.confirmed, self.unconfirmed) = (sent, None);
                 return Ok(true);
             }
             Err(error) => error,
         };
-        if error.effect() == Effect::NotApplied && !is_other_revision(&error) {
+        if error.effect() == WriteEffect::NotApplied && !is_revision_mismatch(&error) {
             return Err(error);
         }
-        // the answer that it was done may have been lost, now or earlier: the key says whose name is there, and since when
+        // The reply to this or an earlier write may have been lost. Read the key to find the
+        // current holder and revision.
         let found = self.client.read(&self.key, &self.options).await?;
-        match Holder::of(&found, self.number) {
-            Ok((now, Some(holder))) if holder.id == self.holder.id => {
-                if now == revision {
-                    return Err(error); // nothing was heard
+        match LockHolder::from_reply(&found, self.number) {
+            Ok((current_revision, Some(holder))) if holder.id == self.holder.id => {
+                if current_revision == revision {
+                    return Err(error); // No write was applied.
                 }
-                self.heard_at(now);
+                self.confirm_at(current_revision);
                 Ok(true)
             }
             Ok(_) | Err(_) => Ok(false),
         }
     }
 
-    /// Our name is there under another revision: one of those that we know nothing of was heard, the first of them if we are unlucky.
-    fn heard_at(&mut self, revision: u64) {
+    /// Records that an unacknowledged write was applied at `revision`. Conservatively assumes that
+    /// it was the earliest one.
+    fn confirm_at(&mut self, revision: u64) {
         self.revision = revision;
         self.confirmed = self.unconfirmed.take().unwrap_or(self.confirmed);
     }
 
-    /// The lock is ours from now on.
-    fn taken(mut self) -> Result<Self, LockError> {
+    /// Completes the acquisition by computing the fencing token.
+    fn into_acquired(mut self) -> Result<Self, LockError> {
         let Some(token) = self.number.token(self.revision) else {
-            let why = "the revision of the lock is too large for a 64-bit fencing token";
-            return Err(RequestError::Limit(why.into()).into());
+            let reason = "the revision of the lock is too large for a 64-bit fencing token";
+            return Err(RequestError::Limit(reason.into()).into());
         };
         self.holder.token = token;
         Ok(self)
     }
 
-    /// Leaves nothing behind, if anything was tried.
-    async fn given_up(self, error: RequestError) -> LockError {
+    /// Gives up the acquisition, releasing the lock if an unacknowledged write may have acquired
+    /// it.
+    async fn abandon(self, error: RequestError) -> LockError {
         if self.unconfirmed.is_some() {
             drop(self.release().await);
         }
@@ -311,50 +335,55 @@ impl Lock<'_> {
     }
 }
 
-impl Holder {
-    /// As the value of the key: `lock TOKEN TTL_MS ID NAME`. The first value has no token yet: it follows from the value's revision.
+impl LockHolder {
+    /// Encodes the holder as the key's value: `lock TOKEN TTL_MS ID NAME`. The first value has
+    /// token 0, because the token is derived from that value's revision.
     fn encode(&self) -> String {
         format!("lock {} {} {:016x} {}", self.token, self.ttl.as_millis(), self.id, self.name)
     }
 
-    /// What a read says of a lock: its revision, and who holds it.
-    fn of(found: &ReadReply, number: LockNumber) -> Result<(u64, Option<Holder>), LockError> {
-        let Reading::Strong { revision, value } = &found.reading else {
-            return Err(LockError::NoLock { revision: 0 });
+    /// Returns the revision of a lock and its holder.
+    fn from_reply(
+        found: &ReadReply,
+        number: LockNumber,
+    ) -> Result<(u64, Option<LockHolder>), LockError> {
+        let ReadValue::Strong { revision, value } = &found.reading else {
+            return Err(LockError::NotALock { revision: 0 });
         };
         let revision = *revision;
         let Some(value) = value else { return Ok((revision, None)) };
         let holder = std::str::from_utf8(value)
             .ok()
-            .and_then(|text| Holder::decode(text, number.token(revision)?));
+            .and_then(|text| LockHolder::decode(text, number.token(revision)?));
         match holder {
             Some(holder) => Ok((revision, Some(holder))),
-            None => Err(LockError::NoLock { revision }),
+            None => Err(LockError::NotALock { revision }),
         }
     }
 
-    fn decode(text: &str, first_token: u64) -> Option<Holder> {
-        let mut words = text.strip_prefix("lock ")?.splitn(4, ' ');
-        let token = words.next()?.parse().ok()?;
-        let ttl = Duration::from_millis(words.next()?.parse().ok()?);
-        let id = u64::from_str_radix(words.next()?, 16).ok()?;
+    fn decode(text: &str, first_token: u64) -> Option<LockHolder> {
+        let mut fields = text.strip_prefix("lock ")?.splitn(4, ' ');
+        let token = fields.next()?.parse().ok()?;
+        let ttl = Duration::from_millis(fields.next()?.parse().ok()?);
+        let id = u64::from_str_radix(fields.next()?, 16).ok()?;
         let token = if token == 0 { first_token } else { token };
-        Some(Holder { name: words.next()?.to_owned(), token, ttl, id })
+        Some(LockHolder { name: fields.next()?.to_owned(), token, ttl, id })
     }
 }
 
-/// The number of a lock, whether its bucket is given as `name` or as `name@id`.
-fn number(key: &[u8], options: &Options) -> LockNumber {
+/// Returns the number of a lock, which is the same whether its bucket is given as `name` or as
+/// `name@id`.
+fn lock_number(key: &[u8], options: &Options) -> LockNumber {
     let bucket = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
-    LockNumber::of(bucket.split_once('@').map_or(bucket, |(name, _)| name), key)
+    LockNumber::for_key(bucket.split_once('@').map_or(bucket, |(name, _)| name), key)
 }
 
-fn is_other_revision(error: &RequestError) -> bool {
+fn is_revision_mismatch(error: &RequestError) -> bool {
     error.revision().is_some()
 }
 
-/// Whether asking again would be of no use.
-fn is_final(error: &RequestError) -> bool {
+/// Returns true if a retry cannot succeed.
+fn is_permanent(error: &RequestError) -> bool {
     match error {
         RequestError::Bucket(_) | RequestError::Limit(_) | RequestError::Quorum(_) => true,
         _ if error.is_access_denied() => true,
@@ -370,14 +399,14 @@ fn is_final(error: &RequestError) -> bool {
 mod tests {
     use super::*;
 
-    /// A holder comes back as it was written, whatever it calls itself; its first value has the token of its own revision.
+    /// The name may contain spaces. The first value gets the token derived from its own revision.
     #[test]
-    fn a_holder_comes_back() {
+    fn holder_round_trips_through_encoding() {
         let ttl = Duration::from_secs(15);
-        let holder = Holder { name: "ann at host 7".into(), token: 0, ttl, id: 0xab };
-        let first = Holder::decode(&holder.encode(), 12).unwrap();
-        assert_eq!(first, Holder { token: 12, ..holder });
-        assert_eq!(Holder::decode(&first.encode(), 17), Some(first));
-        assert_eq!(Holder::decode("12 15000", 17), None);
+        let holder = LockHolder { name: "ann at host 7".into(), token: 0, ttl, id: 0xab };
+        let first = LockHolder::decode(&holder.encode(), 12).unwrap();
+        assert_eq!(first, LockHolder { token: 12, ..holder });
+        assert_eq!(LockHolder::decode(&first.encode(), 17), Some(first));
+        assert_eq!(LockHolder::decode("12 15000", 17), None);
     }
 }

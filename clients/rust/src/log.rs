@@ -1,18 +1,19 @@
-//! Logs: entries in one order for everybody, and readers that go on where they were.
+//! Totally ordered, append-only logs with resumable readers.
 //!
-//! A log is made of strong keys. What was given out or written is never taken back, so all see the same entries under the same numbers.
+//! A log is built from strong keys. Allocated offsets and written entries are never rolled back, so
+//! all readers see the same entries at the same offsets.
 //!
 //! ```text
-//!   NAME/last     a number: the last one that was given out
-//!   NAME/first    a number: entries before it were trimmed
-//!   NAME/gaps     ranges of numbers that were skipped, one `FROM TO` per line
-//!   NAME/12       an entry. Deleted: trimmed, or its writer got a number and never came back
+//!   NAME/last     the last offset that was allocated
+//!   NAME/first    the offset before which entries were trimmed
+//!   NAME/gaps     ranges of offsets that were skipped, one `FROM TO` per line
+//!   NAME/12       an entry; deleted if it was trimmed or its writer never wrote it
 //! ```
 //!
-//! A number is never used for two entries. After an event that may have lost entries, the cluster's
-//! [`RevisionFloor`] is above all numbers issued so far. The next append finds `NAME/last` below
-//! the floor, moves it above, and records the gap. A reader whose position lies in a gap has seen
-//! entries that are lost, and gets [`ErrorCode::PositionLost`].
+//! An offset is never used for two entries. After an event that may have lost entries, the
+//! cluster's minimum revision ([`MinRevision`]) is above all offsets issued so far. The next append
+//! finds `NAME/last` below that minimum, moves it above, and records the gap. A reader whose
+//! position is inside a gap has seen entries that are lost, and gets [`ErrorCode::PositionLost`].
 
 use std::{fmt::Display, ops::RangeInclusive, time::Duration};
 
@@ -22,19 +23,20 @@ use tokio::time::timeout;
 
 use self::layout::{Gap, Layout};
 use crate::{
-    Client, Condition, ErrorCode, Options, ReadReply, Reading, RequestError, bucket::RevisionFloor,
-    strong::step_of,
+    ChangeCondition, Client, ErrorCode, Options, ReadReply, ReadValue, RequestError,
+    bucket::MinRevision, strong::step_of,
 };
 
 mod layout;
 
-/// How long readers wait for entries whose numbers were given out. Then they go on without them, and the writers take other numbers.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The time that readers wait for entries whose offsets were allocated. After that they skip the
+/// entries, and the writers allocate new offsets.
+const MISSING_ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Entries read at once, and deleted.
-const PAGE: u64 = 100;
+/// The number of entries that are read or deleted in one batch.
+const BATCH_SIZE: u64 = 100;
 
-/// A log; see [`Client::log`].
+/// A handle to a log; see [`Client::log`].
 pub struct Log<'a> {
     client: &'a Client,
     name: String,
@@ -43,26 +45,28 @@ pub struct Log<'a> {
 
 /// An entry of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// From 1. Numbers rise, and some may be left out.
+pub struct LogEntry {
+    /// The entry's offset. Offsets start at 1 and increase, but may have gaps.
     pub number: u64,
-    /// What was appended.
+    /// The appended value.
     pub value: Bytes,
 }
 
-/// Some entries of a log.
+/// A batch of consecutive log entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
-    /// In their order.
-    pub entries: Vec<Entry>,
-    /// From where to go on. All up to this one are here, or were left out for ever.
+pub struct LogPage {
+    /// The entries, in offset order.
+    pub entries: Vec<LogEntry>,
+    /// The position from which to continue reading. Every entry up to this offset was returned or
+    /// permanently skipped.
     pub after: u64,
-    /// The last number that was given out. Above `after` there is more, or somebody is about to write it.
+    /// The last allocated offset. If it exceeds `after`, more entries exist or are about to be
+    /// written.
     pub last: u64,
 }
 
 impl Client {
-    /// A log in a strong bucket. It comes into being with its first entry.
+    /// Returns a handle to a log in a strong bucket. The first append creates the log.
     ///
     /// ```no_run
     /// # async fn example(client: atoll_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -70,11 +74,11 @@ impl Client {
     ///
     /// let log = client.log("orders", &Options { bucket: Some("logs".into()), ..Options::default() });
     /// log.append("two apples").await?;
-    /// let mut seen = log.start().await?; // kept by whoever reads
+    /// let mut position = log.start().await?; // each reader tracks its own position
     /// loop {
-    ///     let page = log.wait(seen, 100).await?;
+    ///     let page = log.wait(position, 100).await?;
     ///     page.entries.iter().for_each(|entry| println!("{}: {:?}", entry.number, entry.value));
-    ///     seen = page.after;
+    ///     position = page.after;
     /// }
     /// # }
     /// ```
@@ -84,45 +88,51 @@ impl Client {
 }
 
 impl Log<'_> {
-    /// Appends an entry, and gives its number.
+    /// Appends an entry and returns its offset.
     ///
     /// # Errors
-    /// See [`RequestError`]. If its effect is unknown, the entry may be there or still come.
+    /// See [`RequestError`]. If the error's effect is unknown, the entry may have been appended or
+    /// may still appear.
     pub async fn append(&self, value: impl Into<Bytes>) -> Result<u64, RequestError> {
         let value = value.into();
         loop {
             let next = Operation::Increment(Increment::Once(1));
-            let options = self.only_if(Condition::AtLeastFloor);
-            let given = match self.client.change(&self.key("last"), &next, None, &options).await {
+            let options = self.only_if(ChangeCondition::AtLeastMinRevision);
+            let allocated = match self.client.change(&self.key("last"), &next, None, &options).await
+            {
                 Err(error) if error.revision().is_some() => {
-                    self.skip_to_floor().await?;
+                    self.skip_to_min_revision().await?;
                     continue;
                 }
-                given => given?,
+                allocated => allocated?,
             };
-            let sum = given.receipt.agreed.and_then(|agreed| agreed.sum);
-            let number = sum.and_then(|sum| u64::try_from(sum).ok()).ok_or_else(no_log)?;
-            let options = self.only_if(Condition::UnusedSince(number));
+            let sum = allocated.receipt.consensus.and_then(|agreed| agreed.sum);
+            let number =
+                sum.and_then(|sum| u64::try_from(sum).ok()).ok_or_else(invalid_log_error)?;
+            let options = self.only_if(ChangeCondition::UnusedSince(number));
             match self.client.put(&self.key(number), value.clone(), None, &options).await {
                 Ok(_) => return Ok(number),
-                // The floor was raised after the number was allocated.
-                Err(error) if error.revision() == Some(0) => self.close(number).await?,
-                // so much time has passed that readers went on without it
+                // The minimum revision was raised after the offset was allocated.
+                Err(error) if error.revision() == Some(0) => self.seal_offset(number).await?,
+                // This writer was so slow that readers have skipped the offset.
                 Err(error) if error.revision().is_some() => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Moves `NAME/last` above the revision floor and records the gap, unless another writer does.
-    async fn skip_to_floor(&self) -> Result<(), RequestError> {
-        // The rejected increment took a step above the floor, and this read reports that step.
+    /// Moves `NAME/last` above the minimum revision and records the gap, unless another writer
+    /// does.
+    async fn skip_to_min_revision(&self) -> Result<(), RequestError> {
+        // The rejected increment took a step above the minimum revision, and this read reports that
+        // step.
         let last = self.client.read(&self.key("last"), &self.options).await?;
         let step = last.context.as_ref().and_then(|context| step_of(context.as_bytes()));
-        let (last_revision, last) = number_of(&last)?;
+        let (last_revision, last) = parse_number(&last)?;
         let (layout, [_, gaps_revision]) = self.layout_with(last).await?;
         // Writers that were rejected at the same time must not each add a gap.
-        let check = self.client.transaction().check(&self.key("last"), Condition::AtLeastFloor);
+        let check =
+            self.client.transaction().check(&self.key("last"), ChangeCondition::AtLeastMinRevision);
         match check.commit(&self.options).await {
             Err(error) if error.code() == Some(ErrorCode::ConditionNotMet) => {}
             done => return done.map(drop),
@@ -130,7 +140,7 @@ impl Log<'_> {
         // If `NAME/last` has lost changes, entries beyond it may have survived.
         let mut from = layout.last;
         while let Some((number, _)) = self
-            .entries(from + 1..=from + PAGE)
+            .entries(from + 1..=from + BATCH_SIZE)
             .await?
             .into_iter()
             .rfind(|(_, (_, value))| value.is_some())
@@ -145,14 +155,14 @@ impl Log<'_> {
             .client
             .transaction()
             .put(&self.key("last"), to.to_string())
-            .only_if(Condition::Revision(last_revision))
+            .only_if(ChangeCondition::Revision(last_revision))
             .put(&self.key("gaps"), Gap::encode(&gaps))
-            .only_if(Condition::Revision(gaps_revision));
+            .only_if(ChangeCondition::Revision(gaps_revision));
         match jump.commit(&self.options).await {
             Err(error) if error.code() == Some(ErrorCode::ConditionNotMet) => Ok(()),
             Err(error) => Err(error),
-            // Wake the readers that watch the entry which will now never come.
-            Ok(_) if from < to => self.close(from + 1).await,
+            // Wake the readers that are watching the next entry, which will now never be written.
+            Ok(_) if from < to => self.seal_offset(from + 1).await,
             Ok(_) => Ok(()),
         }
     }
@@ -174,24 +184,24 @@ impl Log<'_> {
         Ok(self.layout().await?.0.nearest(after))
     }
 
-    /// The entries after a number that are there, in their order; at most so many.
+    /// Returns up to `max` entries that follow the offset `after`, in order.
     ///
     /// # Errors
-    /// See [`RequestError`]. [`ErrorCode::PositionTrimmed`] if entries after `after` were trimmed,
-    /// and [`ErrorCode::PositionLost`] if `after` is not a number of this log. Repeating the call
+    /// See [`RequestError`]. Returns [`ErrorCode::PositionTrimmed`] if entries after `after` were
+    /// trimmed, and [`ErrorCode::PositionLost`] if `after` is not an offset of this log. Retrying
     /// does not help in either case; see [`Log::resume_point`].
-    pub async fn read(&self, after: u64, max: usize) -> Result<Page, RequestError> {
+    pub async fn read(&self, after: u64, max: usize) -> Result<LogPage, RequestError> {
         let (layout, _) = self.layout().await?;
         layout.check(&self.name, after)?;
         let mut page =
-            Page { entries: Vec::new(), after: layout.skip_gaps(after), last: layout.last };
+            LogPage { entries: Vec::new(), after: layout.skip_gaps(after), last: layout.last };
         let mut has_skipped = false;
         'read: while page.after < page.last && page.entries.len() < max {
-            for (number, entry) in self.entries(layout.next(page.after, PAGE)).await? {
+            for (number, entry) in self.entries(layout.next(page.after, BATCH_SIZE)).await? {
                 match entry {
-                    (0, _) => break 'read, // its writer is about to come
+                    (0, _) => break 'read, // The offset is allocated, but not written yet.
                     (_, Some(_)) if page.entries.len() == max => break 'read,
-                    (_, Some(value)) => page.entries.push(Entry { number, value }),
+                    (_, Some(value)) => page.entries.push(LogEntry { number, value }),
                     (_, None) => has_skipped = true,
                 }
                 page.after = layout.skip_gaps(number);
@@ -204,12 +214,12 @@ impl Log<'_> {
         Ok(page)
     }
 
-    /// The same, and waits until there is one at least. Writers that have got a number and do not come back are waited for once, and all
-    /// together.
+    /// Like [`Log::read`], but waits until at least one entry is available. If several writers have
+    /// allocated offsets and stalled, they share a single timeout.
     ///
     /// # Errors
-    /// See [`RequestError`]. The next call goes on.
-    pub async fn wait(&self, after: u64, max: usize) -> Result<Page, RequestError> {
+    /// See [`RequestError`]. It is safe to retry.
+    pub async fn wait(&self, after: u64, max: usize) -> Result<LogPage, RequestError> {
         let mut from = after;
         loop {
             let page = self.read(from, max).await?;
@@ -217,19 +227,20 @@ impl Log<'_> {
                 return Ok(page);
             }
             from = page.after;
-            self.settle(&page).await?;
+            self.wait_or_skip(&page).await?;
         }
     }
 
-    /// Waits for the entry that comes next. If it does not come, all that are missing up to the last number that was given out are left out for ever.
+    /// Waits for the entry that follows `page`. If it does not appear in time, permanently skips
+    /// all missing entries up to the last allocated offset.
     ///
     /// # Errors
-    /// See [`RequestError`]. It can be repeated.
-    pub async fn settle(&self, page: &Page) -> Result<(), RequestError> {
+    /// See [`RequestError`]. It is safe to retry.
+    pub async fn wait_or_skip(&self, page: &LogPage) -> Result<(), RequestError> {
         let next = self.key(page.after.saturating_add(1));
         let mut watch = self.client.watch(&next, Some(0), &self.options);
-        let comes = async { while watch.next().await.is_err() {} };
-        if timeout(PATIENCE, comes).await.is_ok() {
+        let arrival = async { while watch.next().await.is_err() {} };
+        if timeout(MISSING_ENTRY_TIMEOUT, arrival).await.is_ok() {
             return Ok(());
         }
         let mut after = page.after;
@@ -240,12 +251,12 @@ impl Log<'_> {
         layout.check(&self.name, after)?;
         let last = page.last.min(layout.last);
         while layout.skip_gaps(after) < last {
-            let numbers = layout.next(after, PAGE);
+            let numbers = layout.next(after, BATCH_SIZE);
             let end = last.min(*numbers.end());
             let mut missing = self.entries(*numbers.start()..=end).await?;
             missing.retain(|(_, (revision, _))| *revision == 0);
             // `NAME/gaps` has lost the record of a gap, which is too wide to close entry by entry.
-            if missing.len() as u64 == PAGE && last - end > RevisionFloor::GAP / 2 {
+            if missing.len() as u64 == BATCH_SIZE && last - end > MinRevision::GAP / 2 {
                 let detail = format!(
                     "cannot read the log `{}` after offset {after}: the record of which offset \
                      follows it was lost. Resume after offset {last}",
@@ -254,26 +265,26 @@ impl Log<'_> {
                 return Err(RequestError::refused(ErrorCode::PositionLost, detail));
             }
             for (number, _) in missing {
-                self.close(number).await?;
+                self.seal_offset(number).await?;
             }
             after = end;
         }
         Ok(())
     }
 
-    /// Deletes all entries before a number.
+    /// Deletes all entries before the offset `before`.
     ///
     /// # Errors
-    /// See [`RequestError`]. It can be repeated.
+    /// See [`RequestError`]. It is safe to retry.
     pub async fn trim(&self, before: u64) -> Result<(), RequestError> {
-        // `NAME/first` moves before a page is deleted, so that no reader mistakes a trimmed entry
-        // for an unused number. An interrupted trim may therefore have left its last page behind.
+        // `NAME/first` moves before a batch is deleted, so that no reader mistakes a trimmed entry
+        // for an unused offset. An interrupted trim may therefore have left its last batch behind.
         let (layout, _) = self.layout().await?;
-        self.delete(layout.trimmed.saturating_sub(PAGE) + 1..=layout.trimmed).await?;
+        self.delete(layout.trimmed.saturating_sub(BATCH_SIZE) + 1..=layout.trimmed).await?;
         let end = before.saturating_sub(1).min(layout.last);
         loop {
             let (layout, [first_revision, _]) = self.layout().await?;
-            let numbers = layout.next(layout.trimmed, PAGE);
+            let numbers = layout.next(layout.trimmed, BATCH_SIZE);
             let numbers = *numbers.start()..=end.min(*numbers.end());
             if numbers.is_empty() {
                 return Ok(());
@@ -297,20 +308,20 @@ impl Log<'_> {
         futures_util::future::try_join_all(deletes).await.map(drop)
     }
 
-    /// Reads the entries in a range, each with its number.
+    /// Reads the entries in a range, each with its offset.
     async fn entries(
         &self,
         numbers: RangeInclusive<u64>,
-    ) -> Result<Vec<(u64, Stored)>, RequestError> {
+    ) -> Result<Vec<(u64, RevisionedValue)>, RequestError> {
         let keys: Vec<Bytes> = numbers.clone().map(|number| self.key(number)).collect();
         let found = self.client.read_many(&keys, &self.options).await;
-        numbers.zip(found).map(|(number, found)| Ok((number, of_strong(&found?)?))).collect()
+        numbers.zip(found).map(|(number, found)| Ok((number, revisioned_value(&found?)?))).collect()
     }
 
     /// Reads the layout. Also returns the revisions of `NAME/first` and `NAME/gaps`.
     async fn layout(&self) -> Result<(Layout, [u64; 2]), RequestError> {
-        // `NAME/last` is read first, so that the gaps include all that lie below it.
-        let (_, last) = number_of(&self.client.read(&self.key("last"), &self.options).await?)?;
+        // `NAME/last` is read first, so that the result includes all gaps below it.
+        let (_, last) = parse_number(&self.client.read(&self.key("last"), &self.options).await?)?;
         self.layout_with(last).await
     }
 
@@ -319,21 +330,21 @@ impl Log<'_> {
         let found = self.client.read_many(&keys, &self.options).await;
         let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
         let ((first_revision, first), (gaps_revision, gaps)) =
-            (number_of(&found[0])?, of_strong(&found[1])?);
-        let gaps = Gap::decode(&gaps.unwrap_or_default()).ok_or_else(no_log)?;
+            (parse_number(&found[0])?, revisioned_value(&found[1])?);
+        let gaps = Gap::decode(&gaps.unwrap_or_default()).ok_or_else(invalid_log_error)?;
         Ok((Layout::new(first, last, gaps), [first_revision, gaps_revision]))
     }
 
-    /// Nobody writes this entry any more. If somebody just has, it stays.
-    async fn close(&self, number: u64) -> Result<(), RequestError> {
-        let options = self.only_if(Condition::Revision(0));
+    /// Prevents an offset from being written. An entry that was already written is unaffected.
+    async fn seal_offset(&self, number: u64) -> Result<(), RequestError> {
+        let options = self.only_if(ChangeCondition::Revision(0));
         match self.client.delete(&self.key(number), None, &options).await {
             Err(error) if error.revision().is_none() => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
     }
 
-    fn only_if(&self, only_if: Condition) -> Options {
+    fn only_if(&self, only_if: ChangeCondition) -> Options {
         Options { only_if, ..self.options.clone() }
     }
 
@@ -343,24 +354,24 @@ impl Log<'_> {
 }
 
 /// The revision and the value of a strong key.
-type Stored = (u64, Option<Bytes>);
+type RevisionedValue = (u64, Option<Bytes>);
 
 /// Returns the revision of a strong key and its value as a number; no value is 0.
-fn number_of(found: &ReadReply) -> Result<(u64, u64), RequestError> {
-    let (revision, value) = of_strong(found)?;
+fn parse_number(found: &ReadReply) -> Result<(u64, u64), RequestError> {
+    let (revision, value) = revisioned_value(found)?;
     let Some(value) = value else { return Ok((revision, 0)) };
     let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse::<i64>().ok());
-    Ok((revision, number.and_then(|number| number.try_into().ok()).ok_or_else(no_log)?))
+    Ok((revision, number.and_then(|number| number.try_into().ok()).ok_or_else(invalid_log_error)?))
 }
 
-fn of_strong(found: &ReadReply) -> Result<Stored, RequestError> {
+fn revisioned_value(found: &ReadReply) -> Result<RevisionedValue, RequestError> {
     match &found.reading {
-        Reading::Strong { revision, value } => Ok((*revision, value.clone())),
+        ReadValue::Strong { revision, value } => Ok((*revision, value.clone())),
         other => Err(RequestError::OtherKind(other.kind())),
     }
 }
 
-fn no_log() -> RequestError {
+fn invalid_log_error() -> RequestError {
     RequestError::Limit(
         "NAME/last, NAME/first or NAME/gaps holds a value that the log did not write".into(),
     )

@@ -1,41 +1,46 @@
-//! Many keys at once: sent grouped by owner, each with its own outcome and receipt.
+//! Multi-key requests, grouped by owner. Each key has its own outcome and receipt.
 //!
-//! Keys are put together so that few nodes are asked: each time the connected node that owns most of what is left. What a
-//! node could not do, and has certainly not done, is asked for once more alone, as any request would be ([`Client::send`]).
-//! Nothing ties the keys together: some may be stored and others not.
+//! Keys are grouped to contact few nodes, by repeatedly choosing the connected node that owns most
+//! of the remaining keys. If a node rejects a key without applying it, that key is retried as a
+//! single request ([`Client::send`]). The batch is not atomic: some keys may be written while
+//! others fail.
 
 use std::collections::BTreeSet;
 
 use atoll_antientropy::{ContextToken, Kind, Operation};
 use atoll_ring::{NodeId, Token};
-use atoll_wire::{Ask, Effect, Get, Many, One, Reply, Request, Write, limits::MANY_MAX};
+use atoll_wire::{
+    GetRequest, KeyRequest, ManyItem, ManyRequest, Reply, Request, WriteEffect, WriteRequest,
+    limits::MANY_MAX,
+};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
 use crate::{
     Client, Options, ReadReply, RequestError, WriteReply,
-    buckets::Bucket,
-    request::{nonsense, token_bytes, written},
-    send::only_there,
-    session::counting::numbered,
+    buckets::ResolvedBucket,
+    request::{invalid_reply, token_bytes, write_reply},
+    send::is_node_specific,
+    session::counting::with_operation_id,
 };
 
-/// One of many changes.
+/// One change in a call to [`Client::change_many`].
 #[derive(Clone, Debug)]
 pub struct KeyChange {
     /// The key.
     pub key: Bytes,
-    /// What shall be done.
+    /// The operation to apply.
     pub operation: Operation,
-    /// What the caller has seen of the key, as for [`Client::change`].
+    /// The causal context from an earlier read of the key, as for [`Client::change`].
     pub context: Option<ContextToken>,
 }
 
-/// Bytes of requests in one frame: enough to be worth the way, and far below the cap.
+/// The target size of the requests in one frame: large enough to amortize the round trip, and far
+/// below the frame limit.
 const FRAME_BYTES: usize = 1 << 20;
 
-/// Strong keys on their way at once.
-const AGREED_AT_ONCE: usize = 64;
+/// The maximum number of concurrent writes to strong keys.
+const MAX_CONCURRENT_STRONG_WRITES: usize = 64;
 
 impl Client {
     /// Reads several keys. The outcomes are in the order of the keys.
@@ -48,22 +53,24 @@ impl Client {
             Ok(bucket) => options.repair(&bucket.definition().properties),
             Err(error) => return keys.iter().map(|_| Err(error.clone())).collect(),
         };
-        let ask = |key: &Bytes| {
+        let make_request = |key: &Bytes| {
             let (key, quorum) = (key.clone(), options.quorum);
-            Ask::Get(Get { key, session: None, quorum, repair, newer_than: None })
+            KeyRequest::Get(GetRequest { key, session: None, quorum, repair, newer_than: None })
         };
-        let asks: Vec<(Bytes, Ask)> = keys.iter().map(|key| (key.clone(), ask(key))).collect();
-        let outcomes = self.ask_many(&asks, options).await;
+        let requests: Vec<(Bytes, KeyRequest)> =
+            keys.iter().map(|key| (key.clone(), make_request(key))).collect();
+        let outcomes = self.send_many(&requests, options).await;
         outcomes
             .into_iter()
             .map(|outcome| match outcome? {
-                (node, Reply::Found(found)) => self.found(node, found),
-                (node, _) => Err(nonsense(node, "no read")),
+                (node, Reply::Found(found)) => self.decode_read_reply(node, found),
+                (node, _) => Err(invalid_reply(node, "expected the result of a read")),
             })
             .collect()
     }
 
-    /// Changes several keys, each on `w` of its owners. The outcomes are in the order of the changes.
+    /// Changes several keys, each on `w` of its owners. The outcomes are in the order of the
+    /// changes.
     pub async fn change_many(
         &self,
         changes: &[KeyChange],
@@ -71,132 +78,146 @@ impl Client {
     ) -> Vec<Result<WriteReply, RequestError>> {
         let bucket = self.bucket(options).await;
         if bucket.is_ok_and(|bucket| bucket.definition().kind == Kind::Strong) {
-            return self.agree_many(changes, options).await;
+            return self.change_many_strong(changes, options).await;
         }
-        let ask = |change: &KeyChange| {
-            let with_number = options.operation.map(|number| numbered(&change.operation, number));
+        let make_request = |change: &KeyChange| {
+            let with_number =
+                options.operation.map(|number| with_operation_id(&change.operation, number));
             let operation = with_number.as_ref().unwrap_or(&change.operation);
-            let write = Write::new(change.key.clone(), options.quorum, operation);
+            let write = WriteRequest::new(change.key.clone(), options.quorum, operation);
             let context = token_bytes(change.context.as_ref());
-            Ask::Write(Write { context, ttl_ms: options.ttl_ms(), ..write })
+            KeyRequest::Write(WriteRequest { context, ttl_ms: options.ttl_ms(), ..write })
         };
-        let asks: Vec<(Bytes, Ask)> =
-            changes.iter().map(|change| (change.key.clone(), ask(change))).collect();
-        let outcomes = self.ask_many(&asks, options).await;
+        let requests: Vec<(Bytes, KeyRequest)> =
+            changes.iter().map(|change| (change.key.clone(), make_request(change))).collect();
+        let outcomes = self.send_many(&requests, options).await;
         outcomes
             .into_iter()
             .map(|outcome| match outcome? {
-                (_, Reply::Written(stored)) => Ok(written(stored)),
-                (node, _) => Err(nonsense(node, "no write")),
+                (_, Reply::Written(stored)) => Ok(write_reply(stored)),
+                (node, _) => Err(invalid_reply(node, "expected the result of a write")),
             })
             .collect()
     }
 
-    /// Each strong key is agreed on by itself, and each change is repeated until it is known what came of it.
-    async fn agree_many(
+    /// Writes each strong key in its own consensus round, retrying each change until its outcome is
+    /// known.
+    async fn change_many_strong(
         &self,
         changes: &[KeyChange],
         options: &Options,
     ) -> Vec<Result<WriteReply, RequestError>> {
         let mut outcomes = Vec::with_capacity(changes.len());
-        for some in changes.chunks(AGREED_AT_ONCE) {
-            let each = some.iter().map(|change| {
+        for batch in changes.chunks(MAX_CONCURRENT_STRONG_WRITES) {
+            let writes = batch.iter().map(|change| {
                 self.change(&change.key, &change.operation, change.context.as_ref(), options)
             });
-            outcomes.extend(join_all(each).await);
+            outcomes.extend(join_all(writes).await);
         }
         outcomes
     }
 
-    async fn ask_many(
+    async fn send_many(
         &self,
-        asks: &[(Bytes, Ask)],
+        requests: &[(Bytes, KeyRequest)],
         options: &Options,
     ) -> Vec<Result<(NodeId, Reply), RequestError>> {
         let mut outcomes: Vec<Option<Result<(NodeId, Reply), RequestError>>> = Vec::new();
-        outcomes.resize_with(asks.len(), || None);
+        outcomes.resize_with(requests.len(), || None);
         let bucket = match self.bucket(options).await {
             Ok(bucket) => bucket,
-            Err(error) => return asks.iter().map(|_| Err(error.clone())).collect(),
+            Err(error) => return requests.iter().map(|_| Err(error.clone())).collect(),
         };
-        let mut left = Vec::new();
-        for (index, (key, _)) in asks.iter().enumerate() {
+        let mut remaining = Vec::new();
+        for (index, (key, _)) in requests.iter().enumerate() {
             match self.check(key, 0, options, bucket.definition()) {
-                Ok(()) => left.push(index),
+                Ok(()) => remaining.push(index),
                 Err(error) => outcomes[index] = Some(Err(error)),
             }
         }
-        let groups = self.grouped(&bucket, asks, left, options);
+        let groups = self.group_by_owner(&bucket, requests, remaining, options);
         let sent = groups
             .into_iter()
-            .map(|(node, group)| self.ask_group(&bucket, node, group, asks, options));
+            .map(|(node, group)| self.send_group(&bucket, node, group, requests, options));
         for (index, outcome) in join_all(sent).await.into_iter().flatten() {
             outcomes[index] = Some(outcome);
         }
-        let answered = |outcome: Option<_>| outcome.expect("each was refused or sent");
-        outcomes.into_iter().map(answered).collect()
+        let unwrap_outcome =
+            |outcome: Option<_>| outcome.expect("every request was rejected or sent");
+        outcomes.into_iter().map(unwrap_outcome).collect()
     }
 
-    /// Who is asked for which of them.
-    fn grouped(
+    /// Assigns the requests to coordinators.
+    fn group_by_owner(
         &self,
-        bucket: &Bucket,
-        asks: &[(Bytes, Ask)],
-        mut left: Vec<usize>,
+        bucket: &ResolvedBucket,
+        requests: &[(Bytes, KeyRequest)],
+        mut remaining: Vec<usize>,
         options: &Options,
     ) -> Vec<(Option<NodeId>, Vec<usize>)> {
         if options.via.is_some() {
-            return chunks(asks, left).into_iter().map(|chunk| (options.via, chunk)).collect();
+            return chunks(requests, remaining)
+                .into_iter()
+                .map(|chunk| (options.via, chunk))
+                .collect();
         }
         let view = self.view();
         let members: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
         let mut up: BTreeSet<NodeId> = self.peers.up(&members).into_iter().collect();
         up.retain(|node| !self.is_suspect(*node));
         let owners_of = |index: &usize| {
-            let token = Token::of(&bucket.id.0, &asks[*index].0);
+            let token = Token::for_key(&bucket.id.0, &requests[*index].0);
             view.owners(view.partition(token)).first(bucket.definition().n).all()
         };
         let mut groups = Vec::new();
-        while !left.is_empty() {
-            let owned =
-                |node: &NodeId| left.iter().filter(|one| owners_of(one).contains(node)).count();
+        while !remaining.is_empty() {
+            let owned = |node: &NodeId| {
+                remaining.iter().filter(|index| owners_of(index).contains(node)).count()
+            };
             let best = up.iter().copied().max_by_key(owned).filter(|node| owned(node) > 0);
             let Some(node) = best else {
-                // no owner that we are connected to: whoever is asked hands it on
-                groups.extend(chunks(asks, left).into_iter().map(|chunk| (None, chunk)));
+                // No owner is connected. Any node can forward the requests.
+                groups.extend(chunks(requests, remaining).into_iter().map(|chunk| (None, chunk)));
                 break;
             };
-            let (its, others) = left.into_iter().partition(|one| owners_of(one).contains(&node));
-            groups.extend(chunks(asks, its).into_iter().map(|chunk| (Some(node), chunk)));
-            left = others;
+            let (assigned, others) =
+                remaining.into_iter().partition(|index| owners_of(index).contains(&node));
+            groups.extend(chunks(requests, assigned).into_iter().map(|chunk| (Some(node), chunk)));
+            remaining = others;
             up.remove(&node);
         }
         groups
     }
 
-    /// Asks one node for all of these, and for what it could not do somebody else, one by one.
-    async fn ask_group(
+    /// Sends a group of requests to one node. Requests that it could not serve are retried
+    /// individually on other nodes.
+    async fn send_group(
         &self,
-        bucket: &Bucket,
+        bucket: &ResolvedBucket,
         node: Option<NodeId>,
         group: Vec<usize>,
-        asks: &[(Bytes, Ask)],
+        requests: &[(Bytes, KeyRequest)],
         options: &Options,
     ) -> Vec<(usize, Result<(NodeId, Reply), RequestError>)> {
-        // a number stands for one change of a key, so all of them may have the same
-        let number = |_: &usize| options.operation.unwrap_or_else(rand::random);
-        let operations: Vec<u128> = group.iter().map(number).collect();
-        let ones: Vec<One> = group
+        // An operation ID is scoped to one key, so all requests may share the same ID.
+        let operation_id = |_: &usize| options.operation.unwrap_or_else(rand::random);
+        let operations: Vec<u128> = group.iter().map(operation_id).collect();
+        let items: Vec<ManyItem> = group
             .iter()
             .zip(&operations)
-            .map(|(index, operation)| One { operation: *operation, ask: asks[*index].1.clone() })
+            .map(|(index, operation)| ManyItem {
+                operation: *operation,
+                request: requests[*index].1.clone(),
+            })
             .collect();
-        let first = &asks[group[0]].0;
-        let told = Options { via: node.or(options.via), ..options.clone() };
-        let sent = self.send_about(bucket, first, &Request::Many(Many::of(&ones)), &told).await;
+        let first = &requests[group[0]].0;
+        let group_options = Options { via: node.or(options.via), ..options.clone() };
+        let sent = self
+            .send_in_bucket(bucket, first, &Request::Many(ManyRequest::new(&items)), &group_options)
+            .await;
         let replies = match &sent {
             Ok((node, Reply::Many(replies))) => replies
-                .read()
+                .decode_replies()
                 .filter(|replies| replies.len() == group.len())
                 .map(|all| (*node, all)),
             Ok(_) | Err(_) => None,
@@ -207,9 +228,10 @@ impl Client {
                 for ((index, operation), reply) in group.into_iter().zip(operations).zip(replies) {
                     let outcome = match reply {
                         Reply::Failed(failure)
-                            if failure.effect == Effect::NotApplied && only_there(failure.code) =>
+                            if failure.effect == WriteEffect::NotApplied
+                                && is_node_specific(failure.code) =>
                         {
-                            self.alone(bucket, &asks[index], operation, options).await
+                            self.send_single(bucket, &requests[index], operation, options).await
                         }
                         Reply::Failed(failure) => Err(RequestError::Failed(failure)),
                         reply => Ok((node, reply)),
@@ -218,15 +240,23 @@ impl Client {
                 }
             }
             (None, Ok((node, _))) => {
-                let nonsense = || nonsense(node, "not as many answers as requests");
-                outcomes.extend(group.into_iter().map(|index| (index, Err(nonsense()))));
+                let invalid = || {
+                    invalid_reply(
+                        node,
+                        "the number of replies does not match the number of requests",
+                    )
+                };
+                outcomes.extend(group.into_iter().map(|index| (index, Err(invalid()))));
             }
             (None, Err(error)) => {
-                let reads_only = group.iter().all(|index| matches!(asks[*index].1, Ask::Get(_)));
-                let again = reads_only || error.effect() == Effect::NotApplied;
+                let reads_only =
+                    group.iter().all(|index| matches!(requests[*index].1, KeyRequest::Get(_)));
+                let may_retry = reads_only || error.effect() == WriteEffect::NotApplied;
                 for (index, operation) in group.into_iter().zip(operations) {
-                    let outcome = match again {
-                        true => self.alone(bucket, &asks[index], operation, options).await,
+                    let outcome = match may_retry {
+                        true => {
+                            self.send_single(bucket, &requests[index], operation, options).await
+                        }
                         false => Err(error.clone()),
                     };
                     outcomes.push((index, outcome));
@@ -236,48 +266,48 @@ impl Client {
         outcomes
     }
 
-    /// The same as a request of its own.
-    async fn alone(
+    /// Sends one request of a batch on its own.
+    async fn send_single(
         &self,
-        bucket: &Bucket,
-        (key, ask): &(Bytes, Ask),
+        bucket: &ResolvedBucket,
+        (key, request): &(Bytes, KeyRequest),
         operation: u128,
         options: &Options,
     ) -> Result<(NodeId, Reply), RequestError> {
-        let request = match ask {
-            Ask::Write(write) => Request::Write(write.clone()),
-            Ask::Get(get) => Request::Get(get.clone()),
+        let request = match request {
+            KeyRequest::Write(write) => Request::Write(write.clone()),
+            KeyRequest::Get(get) => Request::Get(get.clone()),
         };
         let options = Options { operation: Some(operation), ..options.clone() };
-        self.send_about(bucket, key, &request, &options).await
+        self.send_in_bucket(bucket, key, &request, &options).await
     }
 }
 
-/// Cut so that each part fits into a frame.
-fn chunks(asks: &[(Bytes, Ask)], all: Vec<usize>) -> Vec<Vec<usize>> {
+/// Splits the requests into chunks that each fit in one frame.
+fn chunks(requests: &[(Bytes, KeyRequest)], indexes: Vec<usize>) -> Vec<Vec<usize>> {
     let mut chunks: Vec<Vec<usize>> = Vec::new();
     let mut bytes = usize::MAX;
-    for index in all {
-        let (key, ask) = &asks[index];
-        let own = key.len() + operation_bytes(ask);
-        let fits = bytes.saturating_add(own) <= FRAME_BYTES;
+    for index in indexes {
+        let (key, request) = &requests[index];
+        let request_bytes = key.len() + operation_bytes(request);
+        let fits = bytes.saturating_add(request_bytes) <= FRAME_BYTES;
         match chunks.last_mut().filter(|chunk| fits && chunk.len() < MANY_MAX) {
             Some(chunk) => {
                 chunk.push(index);
-                bytes += own;
+                bytes += request_bytes;
             }
             None => {
                 chunks.push(vec![index]);
-                bytes = own;
+                bytes = request_bytes;
             }
         }
     }
     chunks
 }
 
-fn operation_bytes(ask: &Ask) -> usize {
-    match ask {
-        Ask::Write(write) => write.operation.len(),
-        Ask::Get(_) => 0,
+fn operation_bytes(request: &KeyRequest) -> usize {
+    match request {
+        KeyRequest::Write(write) => write.operation.len(),
+        KeyRequest::Get(_) => 0,
     }
 }

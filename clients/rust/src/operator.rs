@@ -1,18 +1,20 @@
-//! What only an operator may ask. Whoever asks needs a certificate with that role; a testnet's own profile has it.
+//! Administrative requests. They require a certificate with the operator role, which a testnet's
+//! own profile has.
 
 use std::time::Duration;
 
 use atoll_ring::NodeId;
 use atoll_wire::{
-    Backup, BackupPage, Dump, Dumped, DumpedRow, FaultList, FaultsReport, FaultsRequest,
-    PartitionRepair, Remains, RemainsQuery, RepairQuery, RepairRun, Reply, Request,
+    BackupPage, BackupRequest, DumpReply, DumpRequest, DumpedRow, FaultList, FaultsReport,
+    FaultsRequest, PartitionRepair, RepairQuery, RepairRun, Reply, Request, ResidualQuery,
+    ResidualReport,
 };
 use bytes::Bytes;
 
-use crate::{Client, Options, RequestError, request::nonsense};
+use crate::{Client, Options, RequestError, request::invalid_reply};
 
 impl Client {
-    /// How repair stands on a node: one line per partition that it owns.
+    /// Returns the repair status of each partition that a node owns.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -23,16 +25,17 @@ impl Client {
     ) -> Result<Vec<PartitionRepair>, RequestError> {
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
         match self.send(&Bytes::new(), &Request::RepairStatus(RepairQuery {}), &options).await? {
-            (_, Reply::RepairStatus(report)) => {
-                report.read().ok_or_else(|| nonsense(node, "no report"))
-            }
-            (node, _) => Err(nonsense(node, "no report")),
+            (_, Reply::RepairStatus(report)) => report
+                .decode_partitions()
+                .ok_or_else(|| invalid_reply(node, "malformed repair report")),
+            (node, _) => Err(invalid_reply(node, "expected a repair report")),
         }
     }
 
-    /// Makes a node compare what it holds with the other owners now: one partition, or all that it owns. Says how many these
-    /// are, and does not wait for them; [`Client::repair_status`] tells when they are done. With `accept_loss` keys that are
-    /// damaged or in doubt on every owner are taken for what is left of them; every owner must be told.
+    /// Starts anti-entropy repair on a node, for one partition or for all that it owns. Returns the
+    /// number of partitions without waiting for completion; use [`Client::repair_status`] to follow
+    /// the progress. With `accept_loss`, the remaining data is accepted for keys that are corrupt
+    /// or unverified on every owner. In that case the request must be sent to every owner.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -47,12 +50,13 @@ impl Client {
         let run = Request::RepairRun(RepairRun { partition, accept_loss });
         match self.send(&Bytes::new(), &run, &options).await? {
             (_, Reply::RepairRun(started)) => Ok(started.partitions),
-            (node, _) => Err(nonsense(node, "no start")),
+            (node, _) => Err(invalid_reply(node, "expected confirmation that repair has started")),
         }
     }
 
-    /// What goes wrong on a node on purpose; with a list, from now on that and nothing else. When it is answered it is in
-    /// force, and the node keeps it over restarts. Only a node that was started with `--allow-faults` takes it.
+    /// Returns the faults injected on a node, after replacing them with `list` if it is given. The
+    /// new faults are active when the call returns and persist across restarts. The node must have
+    /// been started with `--allow-faults`.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -66,7 +70,7 @@ impl Client {
         let request = Request::Faults(FaultsRequest { list: list.map(Box::new) });
         match self.send(&Bytes::new(), &request, &options).await? {
             (_, Reply::Faults(report)) => Ok(*report),
-            (node, _) => Err(nonsense(node, "no faults")),
+            (node, _) => Err(invalid_reply(node, "expected a fault report")),
         }
     }
 
@@ -77,54 +81,55 @@ impl Client {
     pub async fn backup_page(
         &self,
         node: NodeId,
-        page: Backup,
+        page: BackupRequest,
         timeout: Duration,
     ) -> Result<BackupPage, RequestError> {
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
         match self.send(&Bytes::new(), &Request::Backup(page), &options).await? {
             (_, Reply::BackedUp(page)) => Ok(page),
-            (node, _) => Err(nonsense(node, "no page of a backup")),
+            (node, _) => Err(invalid_reply(node, "expected a backup page")),
         }
     }
 
-    /// What a node still holds of a key in the bucket of `options`. With an empty key: how much deleted data of that bucket it holds.
+    /// Returns the residual records that a node stores for a key in the bucket of `options`. With
+    /// an empty key, returns the amount of deleted data that it stores for that bucket.
     ///
     /// # Errors
     /// See [`RequestError`].
-    pub async fn remains(
+    pub async fn residual_records(
         &self,
         node: NodeId,
         key: Bytes,
         options: &Options,
-    ) -> Result<Remains, RequestError> {
+    ) -> Result<ResidualReport, RequestError> {
         let bucket = self.bucket(options).await?;
         let options = Options { via: Some(node), ..options.clone() };
-        let request = Request::Remains(RemainsQuery { key });
-        match self.send_about(&bucket, &Bytes::new(), &request, &options).await? {
-            (_, Reply::Remains(remains)) => Ok(remains),
-            (node, _) => Err(nonsense(node, "no remains")),
+        let request = Request::Residual(ResidualQuery { key });
+        match self.send_in_bucket(&bucket, &Bytes::new(), &request, &options).await? {
+            (_, Reply::Residual(residual)) => Ok(residual),
+            (node, _) => Err(invalid_reply(node, "expected a report of residual records")),
         }
     }
 
-    /// A page of raw states as they lie on a node's disk.
+    /// Returns one page of raw states as they are stored on a node's disk.
     ///
     /// # Errors
     /// See [`RequestError`].
     pub async fn dump(
         &self,
         node: NodeId,
-        dump: Dump,
+        dump: DumpRequest,
         timeout: Duration,
-    ) -> Result<Dumped, RequestError> {
+    ) -> Result<DumpReply, RequestError> {
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
         match self.send(&Bytes::new(), &Request::Dump(dump), &options).await? {
             (_, Reply::Dumped(page)) => Ok(page),
-            (node, _) => Err(nonsense(node, "no dump")),
+            (node, _) => Err(invalid_reply(node, "expected a dump page")),
         }
     }
 
-    /// All raw states of a partition, or all that is kept of it for others, page by page. What is written meanwhile may be
-    /// in it or not. The time is for each page.
+    /// Returns all raw states of a partition, or all its hints if `hints` is true. Concurrent
+    /// writes may or may not be included. The timeout applies to each page.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -138,11 +143,12 @@ impl Client {
         let mut all: Vec<DumpedRow> = Vec::new();
         loop {
             let after = all.last().map(|last| last.row.clone()).unwrap_or_default();
-            let page = self.dump(node, Dump { partition, hints, after }, timeout).await?;
-            let rows = page.read().ok_or_else(|| nonsense(node, "no page of rows"))?;
-            let ends = rows.is_empty() || !page.more;
+            let page = self.dump(node, DumpRequest { partition, hints, after }, timeout).await?;
+            let rows =
+                page.decode_rows().ok_or_else(|| invalid_reply(node, "malformed dump page"))?;
+            let is_last = rows.is_empty() || !page.more;
             all.extend(rows);
-            if ends {
+            if is_last {
                 return Ok(all);
             }
         }

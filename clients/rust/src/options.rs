@@ -1,83 +1,97 @@
-//! What can be chosen for one request.
+//! Per-request options.
 
 use std::time::Duration;
 
-use atoll_paxos::Condition;
+use atoll_paxos::ChangeCondition;
 use atoll_ring::{NodeId, QuorumRequest};
-use atoll_wire::{Repair, Write, bucket::Properties};
+use atoll_wire::{ReadRepairMode, WriteRequest, bucket::Properties};
 
-/// The choices for one request. What is left out is as the bucket has it; if it says nothing either, a majority of its
-/// copies, fsynced, within a second.
+/// Options for one request. Unset options use the bucket's settings. If the bucket does not set
+/// them either, a request needs a majority of the replicas, waits for fsync, and times out after
+/// one second.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The bucket: its name, or `name@id` for one of several with that name. None = `default`.
+    /// The bucket's name, or `name@id` if several buckets have that name. `None` selects the bucket
+    /// `default`.
     pub bucket: Option<String>,
-    /// How many must answer, and who may. In the end: majorities of the bucket's N, sloppy, every ack fsynced.
+    /// The number and type of replicas that must respond. Default: a sloppy majority of the
+    /// bucket's N, with every acknowledgement fsynced.
     pub quorum: QuorumRequest,
-    /// What a read does for owners that are behind. In the end: they are repaired after the answer.
-    pub repair: Option<Repair>,
-    /// For the whole request, every hop included. In the end: 1 s. At most 60 s.
+    /// The read repair mode. Default: stale owners are repaired after the reply.
+    pub repair: Option<ReadRepairMode>,
+    /// The timeout for the entire request, including forwarding. Default: 1 s. Maximum: 60 s.
     pub timeout: Option<Duration>,
-    /// How long a value that is put shall be shown, from now on. In the end: without an end.
+    /// The time to live of a written value. Default: no expiry.
     pub ttl: Ttl,
-    /// The node that shall coordinate. Otherwise one of the key's owners, at random.
+    /// The node that coordinates the request. Default: a random owner of the key.
     pub via: Option<NodeId>,
-    /// The number of the operation. Give the same to a repetition, and a value that was stored twice is shown once, and what was
-    /// counted twice counts once. An increment with a number stays in its counter by that number, for ever. Default: drawn at
-    /// random, and increments are not numbered.
+    /// The operation ID, which makes retries idempotent. If a retry uses the same ID, a value that
+    /// was stored twice is returned once and an increment counts once. An increment with an ID
+    /// occupies an entry in its counter permanently. Default: a random ID, which is not stored with
+    /// increments.
     pub operation: Option<u128>,
-    /// What must be so for a change to be made; of strong buckets only. Default: nothing.
-    pub only_if: Condition,
-    /// The token of the lock under which a change is made ([`Lock::token`](crate::Lock::token)); of strong buckets only. A key that has seen a greater one refuses the change.
-    /// 0: there is none.
+    /// The condition under which a change is applied. Strong buckets only. Default: unconditional.
+    pub only_if: ChangeCondition,
+    /// The fencing token of the lock under which a change is made
+    /// ([`Lock::token`](crate::Lock::token)). A key that has seen a greater token rejects the
+    /// change. Strong buckets only. Default: 0, which means no token.
     pub token: u64,
-    /// A change answers with the reading after it ([`WriteReply::after`](crate::WriteReply::after)). It goes to the key's first
-    /// reachable owner instead of a random one, so that concurrent writers see each other's changes. Default: no.
+    /// If true, a change also returns the resulting value
+    /// ([`WriteReply::after`](crate::WriteReply::after)). The request then goes to the key's first
+    /// reachable owner instead of a random one, so that concurrent writers see each other's
+    /// changes. Default: false.
     pub returning: bool,
-    /// Whoever works on it notes each step; they come back in the receipt. Default: no.
+    /// If true, the nodes record each step of the request and return the trace in the receipt.
+    /// Default: false.
     pub trace: bool,
-    /// It is sent even if the nodes refuse most of what this client asks for. Default: then it may end as
-    /// [`RequestError::HeldBack`](crate::RequestError::HeldBack).
-    pub insist: bool,
+    /// If true, the request is sent even while the nodes reject most of this client's requests as
+    /// overloaded. Default: false, so it may fail with
+    /// [`RequestError::Throttled`](crate::RequestError::Throttled).
+    pub bypass_throttle: bool,
 }
 
-/// How long a request may take of which nobody says it.
+/// The timeout of a request if neither its options nor its bucket set one.
 pub const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a value is shown.
+/// The time to live of a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ttl {
-    /// As long as the bucket's definition says; without an end, if it says nothing.
+    /// Use the bucket's TTL. If the bucket has none, the value does not expire.
     #[default]
-    AsTheBucketSays,
-    /// Without an end.
-    ForEver,
-    /// For so long, from its coordinator's receipt on, by that node's clock.
+    BucketDefault,
+    /// The value does not expire.
+    Forever,
+    /// The value expires this long after the coordinator receives it, measured by the coordinator's
+    /// clock.
     For(Duration),
 }
 
 impl Options {
-    /// The time to live as it travels.
+    /// Returns the time to live in its wire representation.
     pub(crate) fn ttl_ms(&self) -> Option<u64> {
         match self.ttl {
-            Ttl::AsTheBucketSays => None,
-            Ttl::ForEver => Some(Write::FOR_EVER),
-            Ttl::For(time) => Some(u64::try_from(time.as_millis()).unwrap_or(Write::FOR_EVER)),
+            Ttl::BucketDefault => None,
+            Ttl::Forever => Some(WriteRequest::NO_EXPIRY),
+            Ttl::For(time) => {
+                Some(u64::try_from(time.as_millis()).unwrap_or(WriteRequest::NO_EXPIRY))
+            }
         }
     }
 
-    /// The timeout as it travels.
+    /// Returns the effective timeout in milliseconds.
     pub(crate) fn timeout_ms(&self, properties: &Properties) -> u32 {
         let ms = match (self.timeout, properties.timeout_ms) {
             (Some(timeout), _) => u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
             (None, Some(ms)) => ms,
-            (None, None) => u32::try_from(TIMEOUT.as_millis()).expect("a second"),
+            (None, None) => {
+                u32::try_from(TIMEOUT.as_millis()).expect("the default timeout fits in u32")
+            }
         };
         ms.clamp(1, atoll_wire::limits::TIMEOUT_MS_MAX)
     }
 
-    /// What a read does for owners that are behind.
-    pub(crate) fn repair(&self, properties: &Properties) -> Repair {
+    /// Returns the effective read repair mode.
+    pub(crate) fn repair(&self, properties: &Properties) -> ReadRepairMode {
         self.repair.or(properties.repair).unwrap_or_default()
     }
 }

@@ -53,7 +53,7 @@ struct Sample {
 }
 
 /// A key that only probes write.
-struct ProbeKey<'a> {
+struct StalenessProbeKey<'a> {
     client: &'a Client,
     options: &'a Options,
     bucket: BucketId,
@@ -80,7 +80,7 @@ impl Client {
         let bucket = self.bucket(options).await?.definition().id();
         let key = |number: u32| {
             let name = format!("probe:{number}");
-            ProbeKey { client: self, options, bucket, name, context: None }
+            StalenessProbeKey { client: self, options, bucket, name, context: None }
         };
         key(0).probe(Duration::ZERO).await?;
         let start = Instant::now();
@@ -93,7 +93,7 @@ impl Client {
     }
 }
 
-impl ProbeKey<'_> {
+impl StalenessProbeKey<'_> {
     /// Runs every `KEYS`th probe of the schedule. Returns the delay and result of each.
     async fn run(
         mut self,
@@ -101,15 +101,15 @@ impl ProbeKey<'_> {
         probe: &StalenessProbe,
         start: Instant,
     ) -> Vec<(Duration, Option<Sample>)> {
-        let (mut due, end) = (start + probe.interval * number, start + probe.duration);
+        let (mut scheduled_at, end) = (start + probe.interval * number, start + probe.duration);
         let mut results = Vec::new();
         for &delay in probe.delays.iter().cycle().skip(number as usize) {
-            if due.max(Instant::now()) >= end {
+            if scheduled_at.max(Instant::now()) >= end {
                 break;
             }
-            sleep_until(due).await;
+            sleep_until(scheduled_at).await;
             results.push((delay, self.probe(delay).await.ok()));
-            due += probe.interval * KEYS;
+            scheduled_at += probe.interval * KEYS;
         }
         results
     }
@@ -126,7 +126,7 @@ impl ProbeKey<'_> {
         };
         // The client would prefer an idle owner, which is often the one that has just written.
         let view = client.view();
-        let owners = view.owners(view.partition(Token::of(&self.bucket.0, key))).all();
+        let owners = view.owners(view.partition(Token::for_key(&self.bucket.0, key))).all();
         let via = owners.choose(&mut rand::rng()).copied();
 
         let written = client.put(key, "probe", context.as_ref(), self.options).await?;
@@ -138,8 +138,11 @@ impl ProbeKey<'_> {
             Err(RequestError::Unreachable { .. }) => client.get(key, self.options).await?,
             read => read?,
         };
-        let seen = read.context.and_then(|token| token.peek().ok());
-        Ok(Sample { actual_delay, is_stale: !seen.is_some_and(|seen| seen.contains(&written.dot)) })
+        let read_context = read.context.and_then(|token| token.peek().ok());
+        Ok(Sample {
+            actual_delay,
+            is_stale: !read_context.is_some_and(|read_context| read_context.contains(&written.dot)),
+        })
     }
 }
 

@@ -1,8 +1,8 @@
-//! Where a cluster is and who we are to it: a small TOML file.
+//! Cluster profiles: small TOML files with a cluster's addresses and the client's credentials.
 //!
 //! ```toml
-//! cluster = "0f3a…"                          # 32 hex digits; refuses to talk to another cluster
-//! seeds = ["127.0.0.1:7400"]                 # any nodes; the rest is learned from them, and written here
+//! cluster = "0f3a…"                          # 32 hex digits; other clusters are rejected
+//! seeds = ["127.0.0.1:7400"]                 # any nodes; the client adds the others
 //! ca = "ca.pem"                              # paths are relative to this file
 //! certificate = "user.pem"
 //! key = "user.key"
@@ -17,33 +17,34 @@ use atoll_ring::ClusterId;
 use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-/// Where a cluster is and who we are to it.
+/// The addresses of a cluster and the credentials for connecting to it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
-    /// The cluster; another one is refused.
+    /// The cluster ID. The client refuses to connect to any other cluster.
     pub cluster: ClusterId,
-    /// Addresses of any nodes.
+    /// The addresses of one or more nodes.
     pub seeds: Vec<SocketAddr>,
-    /// The cluster's authority, PEM.
+    /// The cluster's CA certificate, in PEM format.
     pub ca: PathBuf,
-    /// Our certificate, PEM.
+    /// The client's certificate, in PEM format.
     pub certificate: PathBuf,
-    /// Our key, PEM, readable by us only.
+    /// The client's private key, in PEM format. Only its owner may have read access.
     pub key: PathBuf,
-    /// The file that it was read from. A client writes there where the nodes are today; with `None` nowhere.
+    /// The file from which the profile was loaded. The client updates the seeds in that file as the
+    /// membership changes. `None` disables the updates.
     #[serde(skip)]
     pub file: Option<ProfileFile>,
 }
 
-/// The file of a profile, and the seeds that stand there.
+/// The path of a profile and the seeds that it contained when it was loaded.
 #[derive(Clone, Debug)]
 pub struct ProfileFile {
     pub(crate) path: PathBuf,
     pub(crate) seeds: Vec<SocketAddr>,
 }
 
-/// Why a profile cannot be used.
+/// An error while loading a profile.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
     /// The file cannot be read.
@@ -51,33 +52,35 @@ pub enum ProfileError {
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The file is no profile.
-    #[error("{path} is no cluster profile: {reason}")]
+    /// The file is not a valid profile.
+    #[error("{path} is not a valid cluster profile: {reason}")]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// Why, with line and column.
+        /// The parse error, with line and column.
         reason: String,
     },
 }
 
 impl Profile {
-    /// Reads a profile; its relative paths become relative to where we are.
+    /// Loads a profile. Relative paths in it are resolved against the profile's directory.
     ///
     /// # Errors
     /// See [`ProfileError`].
     pub fn load(path: &Path) -> Result<Self, ProfileError> {
         let text = small_file::read_text(path, SETTINGS_BYTES_MAX)
             .map_err(|source| ProfileError::Read { path: path.into(), source })?;
-        let mut profile: Profile = toml::from_str(&text).map_err(|reason| {
-            ProfileError::Malformed { path: path.into(), reason: small_file::in_short(reason) }
-        })?;
-        let folder = path.parent().unwrap_or(Path::new(""));
+        let mut profile: Profile =
+            toml::from_str(&text).map_err(|reason| ProfileError::Malformed {
+                path: path.into(),
+                reason: small_file::truncate_message(reason),
+            })?;
+        let dir = path.parent().unwrap_or(Path::new(""));
         for file in [&mut profile.ca, &mut profile.certificate, &mut profile.key] {
-            *file = folder.join(&*file);
+            *file = dir.join(&*file);
         }
         profile.file = Some(ProfileFile { path: path.into(), seeds: profile.seeds.clone() });
         Ok(profile)

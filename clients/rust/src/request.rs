@@ -1,53 +1,58 @@
-//! What can be asked, and what comes back.
+//! The read and write API, and its reply types.
 //!
-//! What can be refused without the cluster is refused here. The rest is sent ([`crate::send`]), and its answer taken apart.
+//! Requests are validated locally where possible, then sent ([`crate::send`]), and their replies
+//! are decoded.
 
 use std::time::Duration;
 
-use atoll_antientropy::{Actor, ContextToken, Dot, Kind, Operation, Reading, Sibling};
+use atoll_antientropy::{Actor, ContextToken, Dot, Kind, Operation, ReadValue, Sibling};
 use atoll_ring::{Epoch, NodeId, Quorum};
 use atoll_wire::{
-    DotParts, Effect, ErrorCode, Explain, Explained, Failure, Found, Get, LegsQuery, LegsReport,
-    NodeStatus, Receipt, Repair, Reply, Request, Returned, StatusQuery, Stored, Write,
-    bucket::Definition, limits::KEY_BYTES_MAX,
+    DotParts, ErrorCode, ExplainReply, ExplainRequest, Failure, GetRequest, HopLatencyQuery,
+    HopLatencyReport, NodeStatus, ReadRepairMode, ReadResponse, Receipt, Reply, Request,
+    ReturnedValue, StatusQuery, WriteEffect, WriteRequest, WriteResponse, bucket::Definition,
+    limits::KEY_BYTES_MAX,
 };
 use bytes::Bytes;
 
-use atoll_paxos::Condition;
+use atoll_paxos::ChangeCondition;
 
 use crate::{
-    Client, Options, RequestError, retries, send::Answered, session::counting::numbered,
-    strong::NO_TOKENS,
+    Client, Options, RequestError, retries, send::NodeResponse,
+    session::counting::with_operation_id, strong::NO_TOKENS,
 };
 
-/// What a read found.
+/// The result of a read.
 #[derive(Clone, Debug)]
 pub struct ReadReply {
-    /// What there is. Nothing and no context: never written, or collected; nothing and a context: deleted or expired lately.
-    pub reading: Reading,
-    /// What this reply stands for; hand it back with a change to say what was seen.
+    /// The value. If it is empty and there is no context, the key was never written or was garbage
+    /// collected. If it is empty and there is a context, the key was recently deleted or has
+    /// expired.
+    pub reading: ReadValue,
+    /// The causal context of this read. Pass it to a change to supersede the values that were read.
     pub context: Option<ContextToken>,
-    /// Who answered.
+    /// The replicas that responded.
     pub receipt: Receipt,
 }
 
 impl WriteReply {
-    /// All that a session has seen of the key by now: what its next request about the key must come after.
-    pub fn seen(&self) -> &ContextToken {
+    /// Returns everything that the session has observed of the key so far. The session's next
+    /// request for the key must be ordered after it.
+    pub fn session_context(&self) -> &ContextToken {
         self.session.as_ref().unwrap_or(&self.context)
     }
 }
 
 impl ReadReply {
-    /// The same for values that are plain bytes.
+    /// Converts the reply for a bucket whose values are plain bytes.
     ///
     /// # Errors
-    /// [`RequestError::OtherKind`] for others.
+    /// Returns [`RequestError::OtherKind`] for other kinds of bucket.
     pub fn into_values(self) -> Result<GetReply, RequestError> {
         let siblings = match self.reading {
-            Reading::Register(siblings) => siblings,
-            Reading::Lww(value) => value.into_iter().collect(),
-            Reading::Strong { revision, value } => {
+            ReadValue::Register(siblings) => siblings,
+            ReadValue::Lww(value) => value.into_iter().collect(),
+            ReadValue::Strong { revision, value } => {
                 let node = self.receipt.coordinator;
                 let dot = Dot { actor: Actor::new(node, 0), counter: revision };
                 let sibling = |value| Sibling { dot, written_ms: 0, expires_ms: None, value };
@@ -55,7 +60,7 @@ impl ReadReply {
             }
             other => return Err(RequestError::OtherKind(other.kind())),
         };
-        let values = siblings.into_iter().map(|sibling| Value {
+        let values = siblings.into_iter().map(|sibling| SiblingValue {
             dot: sibling.dot,
             written_ms: sibling.written_ms,
             expires_ms: sibling.expires_ms,
@@ -66,70 +71,77 @@ impl ReadReply {
     }
 }
 
-/// What a read found under a key whose values are plain bytes. No values and no context: never written, or collected. No values but a
-/// context: deleted, or expired.
+/// The result of reading a key whose values are plain bytes. If there are neither values nor a
+/// context, the key was never written or was garbage collected. If there is a context but no
+/// values, the key was deleted or has expired.
 #[derive(Clone, Debug)]
 pub struct GetReply {
-    /// The siblings, in the order of their dots. More than one means that they were written concurrently.
-    pub values: Vec<Value>,
-    /// What this reply stands for; hand it back with a put or delete to replace what was seen.
+    /// The siblings, in the order of their dots. More than one means that they were written
+    /// concurrently.
+    pub values: Vec<SiblingValue>,
+    /// The causal context of this read. Pass it to a put or delete to replace the values that were
+    /// read.
     pub context: Option<ContextToken>,
-    /// Who answered.
+    /// The replicas that responded.
     pub receipt: Receipt,
 }
 
-/// One sibling.
+/// One of the concurrent values (siblings) of a key.
 #[derive(Clone, Debug)]
-pub struct Value {
-    /// The write that made it.
+pub struct SiblingValue {
+    /// The dot that identifies the write.
     pub dot: Dot,
-    /// When its coordinator wrote it, in milliseconds since 1970 by that node's clock.
+    /// The time of the write on its coordinator's clock, in milliseconds since the Unix epoch.
     pub written_ms: u64,
-    /// From when on it is not shown any more; none = always shown.
+    /// The expiry time in milliseconds since the Unix epoch, or `None` if the value does not
+    /// expire.
     pub expires_ms: Option<u64>,
-    /// The bytes.
+    /// The value.
     pub bytes: Bytes,
 }
 
-/// What a write has done.
+/// The result of a write.
 #[derive(Clone, Debug)]
 pub struct WriteReply {
-    /// The request's context and the write's own event, and never more: a sibling that was not seen stays unseen.
+    /// The request's context plus this write's dot. It never covers siblings that the caller has
+    /// not read.
     pub context: ContextToken,
-    /// All that the session has seen of the key by now, if it is in one.
+    /// Everything that the session has observed of the key, if the write was part of a session.
     pub(crate) session: Option<ContextToken>,
-    /// The write's own event.
+    /// The dot that identifies this write.
     pub dot: Dot,
-    /// Who acknowledged.
+    /// The replicas that acknowledged the write.
     pub receipt: Receipt,
-    /// What [`Options::returning`] asked for. None for strong keys and for many keys at once.
-    pub after: Option<After>,
+    /// The resulting value, if [`Options::returning`] was set. Always `None` for strong keys and
+    /// multi-key requests.
+    pub after: Option<UpdatedValue>,
 }
 
-/// The coordinator's copy of a key right after a change. It is no quorum read, and [`WriteReply::context`] does not cover it.
+/// The coordinator's copy of a key immediately after a change. It is not a quorum read, and
+/// [`WriteReply::context`] does not cover it.
 #[derive(Clone, Debug)]
-pub struct After {
-    /// What there is.
-    pub reading: Reading,
-    /// Elements that the change added, as [`Reading::elements_not_in`] counts them.
+pub struct UpdatedValue {
+    /// The value.
+    pub reading: ReadValue,
+    /// The number of elements that the change added, as counted by [`ReadValue::elements_not_in`].
     pub added: u32,
-    /// Elements that it removed.
+    /// The number of elements that the change removed.
     pub removed: u32,
 }
 
-/// What would happen to a request.
+/// A description of how a request would be executed.
 #[derive(Clone, Debug)]
 pub struct Explanation {
-    /// Epoch of the view that it follows from.
+    /// The epoch of the view on which the explanation is based.
     pub epoch: Epoch,
-    /// What the node that answered knows; what follows is worked out by its methods.
-    pub known: Explained,
-    /// From the question to the answer, as measured here; the connection was there before.
-    pub took: Duration,
+    /// The data that the responding node reported. Its methods derive the conclusions.
+    pub details: ExplainReply,
+    /// The round-trip time of the explain request, excluding connection setup.
+    pub latency: Duration,
 }
 
 impl Client {
-    /// Reads what there is under a key, of whatever kind it is.
+    /// Reads a key from a bucket of any kind.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -137,19 +149,20 @@ impl Client {
         self.read_after(key, None, options).await
     }
 
-    /// Reads all current values of a key whose values are plain bytes: of a `register`, and of an `lww`, which has one.
+    /// Reads all current values of a key whose values are plain bytes: the siblings of a
+    /// `register`, or the single value of an `lww` bucket.
     ///
     /// # Errors
-    /// See [`RequestError`]; a bucket of another kind is read with [`Client::read`].
+    /// See [`RequestError`]. Use [`Client::read`] for other kinds of bucket.
     pub async fn get(&self, key: &[u8], options: &Options) -> Result<GetReply, RequestError> {
         self.read(key, options).await?.into_values()
     }
 
-    /// Stores a value in place of everything that `context` covers. Without a context it becomes a sibling of whatever
-    /// is there.
+    /// Writes a value that replaces everything that `context` covers. Without a context, the value
+    /// becomes a sibling of the existing values.
     ///
     /// # Errors
-    /// See [`RequestError`]; [`RequestError::effect`] says what a failed write has left behind.
+    /// See [`RequestError`]. [`RequestError::effect`] reports whether a failed write was applied.
     pub async fn put(
         &self,
         key: &[u8],
@@ -161,11 +174,12 @@ impl Client {
         self.change(key, &put, context, options).await
     }
 
-    /// Deletes everything that `context` covers, and nothing else. Without a context the coordinator first reads so many
-    /// owners that every write acknowledged at the same `w` is seen, strictly, and what it found goes.
+    /// Deletes exactly the values that `context` covers. Without a context, the coordinator first
+    /// performs a strict read of enough owners to see every write acknowledged at the same `w`, and
+    /// deletes the values that it finds.
     ///
     /// # Errors
-    /// See [`RequestError`]; [`RequestError::effect`] says what a failed delete has left behind.
+    /// See [`RequestError`]. [`RequestError::effect`] reports whether a failed delete was applied.
     pub async fn delete(
         &self,
         key: &[u8],
@@ -175,12 +189,13 @@ impl Client {
         self.change(key, &Operation::Clear, context, options).await
     }
 
-    /// Does what an operation says, on `w` of the key's owners. The context is what the caller has seen; without one, an
-    /// operation that takes something away is preceded by a strict read.
+    /// Applies an operation on `w` of the key's owners. `context` is the causal context from an
+    /// earlier read. Without one, an operation that removes data is preceded by a strict read.
     ///
     /// # Errors
-    /// See [`RequestError`]; [`RequestError::effect`] says what a failed change has left behind. What may be repeated at any time
-    /// (an increment with a number, a maximum) is asked once more, of another node, if it ends unsure.
+    /// See [`RequestError`]. [`RequestError::effect`] reports whether a failed change was applied.
+    /// An idempotent operation (an increment with an operation ID, or a maximum) whose outcome is
+    /// unknown is retried once on another node.
     pub async fn change(
         &self,
         key: &[u8],
@@ -191,60 +206,73 @@ impl Client {
         self.change_after(key, operation, context, None, options).await
     }
 
-    /// A read whose answer knows all of this, if it is in a session.
+    /// Reads a key. If a session context is given, the result covers it.
     pub(crate) async fn read_after(
         &self,
         key: &[u8],
         session: Option<Bytes>,
         options: &Options,
     ) -> Result<ReadReply, RequestError> {
-        let get = Get {
+        let get = GetRequest {
             key: Bytes::copy_from_slice(key),
             session,
             quorum: options.quorum,
-            repair: Repair::default(),
+            repair: ReadRepairMode::default(),
             newer_than: None,
         };
-        self.read_as(get, options).await
+        self.send_get(get, options).await
     }
 
-    /// A read of a strong key that waits until there is something newer than this revision, or time is nearly over.
+    /// Reads a strong key, waiting until its revision exceeds `newer_than` or the timeout is nearly
+    /// reached.
     pub(crate) async fn read_newer(
         &self,
         key: &Bytes,
         newer_than: Option<u64>,
         options: &Options,
     ) -> Result<ReadReply, RequestError> {
-        let (quorum, repair) = (options.quorum, Repair::default());
-        let get = Get { key: key.clone(), session: None, quorum, repair, newer_than };
-        self.read_as(get, options).await
+        let (quorum, repair) = (options.quorum, ReadRepairMode::default());
+        let get = GetRequest { key: key.clone(), session: None, quorum, repair, newer_than };
+        self.send_get(get, options).await
     }
 
-    async fn read_as(&self, get: Get, options: &Options) -> Result<ReadReply, RequestError> {
+    async fn send_get(
+        &self,
+        get: GetRequest,
+        options: &Options,
+    ) -> Result<ReadReply, RequestError> {
         let key = get.key.clone();
         let get = |bucket: &Definition| {
             let repair = options.repair(&bucket.properties);
-            Request::Get(Get { repair, ..get.clone() })
+            Request::Get(GetRequest { repair, ..get.clone() })
         };
-        let (node, reply) = self.ask(&key, 0, get, options).await?;
-        let Reply::Found(found) = reply else { return Err(nonsense(node, "no read")) };
-        self.found(node, found)
+        let (node, reply) = self.send_for_key(&key, 0, get, options).await?;
+        let Reply::Found(found) = reply else {
+            return Err(invalid_reply(node, "expected the result of a read"));
+        };
+        self.decode_read_reply(node, found)
     }
 
-    /// What was read, for whoever asked. Of strong keys the client keeps how far they have come: what it wants next happens after that.
-    pub(crate) fn found(&self, node: NodeId, found: Found) -> Result<ReadReply, RequestError> {
-        if found.receipt.agreed.is_some() {
-            self.hear(&found.context);
+    /// Decodes the reply to a read. For a strong key, also records its context so that later
+    /// requests are ordered after it.
+    pub(crate) fn decode_read_reply(
+        &self,
+        node: NodeId,
+        found: ReadResponse,
+    ) -> Result<ReadReply, RequestError> {
+        if found.receipt.consensus.is_some() {
+            self.observe_strong_context(&found.context);
         }
-        let reading = Reading::decode(&found.reading);
+        let reading = ReadValue::decode(&found.reading);
         Ok(ReadReply {
-            reading: reading.map_err(|error| nonsense(node, &format!("no reading: {error}")))?,
+            reading: reading
+                .map_err(|error| invalid_reply(node, &format!("malformed value: {error}")))?,
             context: (!found.context.is_empty()).then(|| ContextToken::from(found.context)),
             receipt: found.receipt,
         })
     }
 
-    /// A change that comes after all of this, if it is in a session.
+    /// Applies a change. If a session context is given, the change is ordered after it.
     pub(crate) async fn change_after(
         &self,
         key: &[u8],
@@ -259,44 +287,46 @@ impl Client {
         };
         let is_strong = self.bucket(options).await?.definition().kind == Kind::Strong;
         let with_number = options.operation.filter(|_| !is_strong);
-        let with_number = with_number.map(|number| numbered(operation, number));
+        let with_number = with_number.map(|number| with_operation_id(operation, number));
         let operation = with_number.as_ref().unwrap_or(operation);
         let key = Bytes::copy_from_slice(key);
-        let write = Write {
+        let write = WriteRequest {
             condition: options.only_if,
             returning: options.returning && !is_strong,
             context: token_bytes(context),
             session,
             ttl_ms: options.ttl_ms(),
-            ..Write::new(key.clone(), options.quorum, operation)
+            ..WriteRequest::new(key.clone(), options.quorum, operation)
         };
         if is_strong {
-            return Box::pin(self.agree(&key, value_bytes, write, options)).await;
+            return Box::pin(self.write_strong(&key, value_bytes, write, options)).await;
         }
-        if options.only_if != Condition::None {
+        if options.only_if != ChangeCondition::None {
             return Err(RequestError::Limit(NO_CONDITIONS.into()));
         }
         if options.token != 0 {
             return Err(RequestError::Limit(NO_TOKENS.into()));
         }
-        // all attempts are one operation
+        // All attempts share one operation ID.
         let operation_id = options.operation.unwrap_or_else(rand::random);
         let options = &Options { operation: Some(operation_id), ..options.clone() };
         let request = |_: &Definition| Request::Write(write.clone());
-        let mut answer = self.ask(&key, value_bytes, request, options).await;
-        let unsure = |error: &RequestError| error.effect() != Effect::NotApplied;
-        if operation.repeats_safely() && answer.as_ref().is_err_and(unsure) {
-            let again = self.ask(&key, value_bytes, request, options).await; // whoever was silent is asked last
-            answer = retries::of_both(answer, again);
+        let mut answer = self.send_for_key(&key, value_bytes, request, options).await;
+        let is_indeterminate = |error: &RequestError| error.effect() != WriteEffect::NotApplied;
+        if operation.is_idempotent() && answer.as_ref().is_err_and(is_indeterminate) {
+            // An unresponsive node is now tried last.
+            let retry = self.send_for_key(&key, value_bytes, request, options).await;
+            answer = retries::combine_attempts(answer, retry);
         }
         match answer? {
-            (_, Reply::Written(stored)) => Ok(written(stored)),
-            (node, _) => Err(nonsense(node, "no write")),
+            (_, Reply::Written(stored)) => Ok(write_reply(stored)),
+            (node, _) => Err(invalid_reply(node, "expected the result of a write")),
         }
     }
 
-    /// What would happen to a read or a write of this key with these options: who owns it and how they are, what the settings
-    /// stand for, how many nodes may fail, how long it should take. Nothing is sent to the data.
+    /// Explains how a read or write of this key would be executed with these options: its owners
+    /// and their status, the effective quorums, the number of node failures tolerated, and the
+    /// expected latency. No data is read or written.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -308,16 +338,16 @@ impl Client {
         let bucket = self.bucket(options).await?;
         self.check(key, 0, options, bucket.definition())?;
         let key = Bytes::copy_from_slice(key);
-        let explain = Request::Explain(Explain { key: key.clone(), quorum: options.quorum });
-        let answered = self.send_and_see(&bucket, &key, &explain, options).await?;
-        let Answered { node, epoch, reply, took } = answered;
+        let explain = Request::Explain(ExplainRequest { key: key.clone(), quorum: options.quorum });
+        let response = self.send_with_metadata(&bucket, &key, &explain, options).await?;
+        let NodeResponse { node, epoch, reply, latency } = response;
         match reply {
-            Reply::Explained(known) => Ok(Explanation { epoch, known: *known, took }),
-            _ => Err(nonsense(node, "no explanation")),
+            Reply::Explained(details) => Ok(Explanation { epoch, details: *details, latency }),
+            _ => Err(invalid_reply(node, "expected an explanation")),
         }
     }
 
-    /// Asks a node how it is.
+    /// Returns the status of a node.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -329,27 +359,29 @@ impl Client {
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
         match self.send(&Bytes::new(), &Request::Status(StatusQuery {}), &options).await? {
             (_, Reply::Status(status)) => Ok(*status),
-            (node, _) => Err(nonsense(node, "no status")),
+            (node, _) => Err(invalid_reply(node, "expected a node status")),
         }
     }
 
-    /// How long other nodes took to answer one lately, by the legs of a request. Any client may ask.
+    /// Returns the recent latencies from a node to its peers, for each hop of a request. Any client
+    /// may call this.
     ///
     /// # Errors
     /// See [`RequestError`].
-    pub async fn legs_of(
+    pub async fn hop_latencies(
         &self,
         node: NodeId,
         timeout: Duration,
-    ) -> Result<LegsReport, RequestError> {
+    ) -> Result<HopLatencyReport, RequestError> {
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
-        match self.send(&Bytes::new(), &Request::Legs(LegsQuery {}), &options).await? {
-            (_, Reply::Legs(report)) => Ok(report),
-            (node, _) => Err(nonsense(node, "no legs")),
+        match self.send(&Bytes::new(), &Request::HopLatencies(HopLatencyQuery {}), &options).await?
+        {
+            (_, Reply::HopLatencies(report)) => Ok(report),
+            (node, _) => Err(invalid_reply(node, "expected hop latencies")),
         }
     }
 
-    /// What can be refused without asking the cluster.
+    /// Performs the validation that does not need the cluster.
     pub(crate) fn check(
         &self,
         key: &[u8],
@@ -371,15 +403,17 @@ impl Client {
         let bytes_max = properties.value_bytes_max();
         if value_bytes > bytes_max {
             return Err(RequestError::Limit(format!(
-                "the value has {value_bytes} bytes; at most {bytes_max} are allowed in the bucket `{name}`"
+                "the value has {value_bytes} bytes; at most {bytes_max} are allowed in the \
+                     bucket `{name}`"
             )));
         }
         Ok(())
     }
 
-    /// Asks about a key in the bucket of these options. If the bucket was dropped since we heard of it, or whoever is asked
-    /// knows none, the name is looked up anew, and if it leads to another bucket that one is asked about.
-    pub(crate) async fn ask(
+    /// Sends a request for a key in the bucket named in `options`. If the node reports that the
+    /// bucket is dropped or unknown, resolves the name again and retries if it now refers to a
+    /// different bucket.
+    pub(crate) async fn send_for_key(
         &self,
         key: &Bytes,
         value_bytes: usize,
@@ -390,40 +424,46 @@ impl Client {
         loop {
             self.check(key, value_bytes, options, bucket.definition())?;
             let request = request(bucket.definition());
-            let refused = match self.send_about(&bucket, key, &request, options).await {
-                Err(RequestError::Failed(failure)) if is_of_bucket(&failure) => failure,
+            let refused = match self.send_in_bucket(&bucket, key, &request, options).await {
+                Err(RequestError::Failed(failure)) if is_bucket_error(&failure) => failure,
                 outcome => return outcome,
             };
-            let anew = self.bucket_anew(options).await?;
-            if anew.id == bucket.id {
+            let refreshed = self.refresh_bucket(options).await?;
+            if refreshed.id == bucket.id {
                 return Err(RequestError::Failed(refused));
             }
-            bucket = anew;
+            bucket = refreshed;
         }
     }
 }
 
-const NO_CONDITIONS: &str = "a condition needs a strong bucket (`atoll bucket create NAME --kind strong`): elsewhere two owners may each find it met, \
-                             and both writes stay";
+const NO_CONDITIONS: &str = "conditions require a strong bucket (`atoll bucket create NAME --kind strong`); in \
+         other buckets two owners could each find the condition met and accept conflicting \
+         writes";
 
-/// Whether a request was refused because of its bucket, and has done nothing.
-fn is_of_bucket(failure: &Failure) -> bool {
-    let of_bucket = matches!(failure.code, ErrorCode::UnknownBucket | ErrorCode::BucketDropped);
-    of_bucket && failure.effect == Effect::NotApplied
+/// Returns true if a request was not applied because its bucket is unknown or dropped.
+fn is_bucket_error(failure: &Failure) -> bool {
+    let is_bucket_code =
+        matches!(failure.code, ErrorCode::UnknownBucket | ErrorCode::BucketDropped);
+    is_bucket_code && failure.effect == WriteEffect::NotApplied
 }
 
 pub(crate) fn token_bytes(context: Option<&ContextToken>) -> Bytes {
     context.map_or_else(Bytes::new, |token| Bytes::copy_from_slice(token.as_bytes()))
 }
 
-pub(crate) fn written(stored: Stored) -> WriteReply {
-    let Returned { added, removed, reading } = stored.returned;
+pub(crate) fn write_reply(stored: WriteResponse) -> WriteReply {
+    let ReturnedValue { added, removed, reading } = stored.returned;
     WriteReply {
         context: ContextToken::from(stored.context),
         session: (!stored.session.is_empty()).then(|| ContextToken::from(stored.session)),
         dot: dot(stored.dot),
         receipt: stored.receipt,
-        after: Reading::decode(&reading).ok().map(|reading| After { reading, added, removed }),
+        after: ReadValue::decode(&reading).ok().map(|reading| UpdatedValue {
+            reading,
+            added,
+            removed,
+        }),
     }
 }
 
@@ -431,6 +471,6 @@ fn dot((node, incarnation, counter): DotParts) -> Dot {
     Dot { actor: Actor { node, incarnation }, counter }
 }
 
-pub(crate) fn nonsense(node: NodeId, reason: &str) -> RequestError {
-    RequestError::Nonsense { node: node.to_string(), reason: reason.into() }
+pub(crate) fn invalid_reply(node: NodeId, reason: &str) -> RequestError {
+    RequestError::InvalidReply { node: node.to_string(), reason: reason.into() }
 }

@@ -1,64 +1,67 @@
-//! How often a client may ask again.
+//! The client's retry budget.
 //!
-//! A request that may have been received is repeated at another node only if that is safe: a read, or a write that was
-//! certainly not applied. Even then not always. A cluster that answers slowly because it has too much to do must not be
-//! given more, so repetitions are paid from a purse into which each request puts a tenth ("retry budget" in Finagle and in
-//! Google's SRE book, chapter 21). All attempts carry the same operation id.
+//! A request that a node may have received is retried on another node only if that is safe: it is a
+//! read, or a write that was definitely not applied. Retries are also limited, because they would
+//! add load to a cluster that is slow from overload. Each request adds a tenth of a retry to a
+//! budget (the "retry budget" of Finagle and of Google's SRE book, chapter 21). All attempts carry
+//! the same operation ID.
 
-use atoll_wire::Effect;
+use atoll_wire::WriteEffect;
 use parking_lot::Mutex;
 
 use crate::RequestError;
 
-/// Requests that pay for one repetition: 10 %.
+/// The number of requests that earn one retry, which limits retries to 10 %.
 const REQUESTS_PER_RETRY: u32 = 10;
 
-/// Repetitions that a new client begins with, so that its first request may be repeated too.
-const SAVED_FIRST: u32 = 10;
+/// The initial budget in retries, so that a new client can retry its first request.
+const INITIAL_RETRIES: u32 = 10;
 
-/// Most repetitions saved up. When a node dies, all reads that it coordinates for this client have to be repeated at once:
-/// a third of what is in flight, with three nodes. A cluster that is merely slow gets so much more only once.
-const SAVED_MAX: u32 = 100;
+/// The maximum budget in retries. When a node dies, all reads that it coordinates for this client
+/// must be retried at once: a third of those in flight, with three nodes. A cluster that is only
+/// slow receives this extra burst only once.
+const MAX_RETRIES: u32 = 100;
 
-/// The purse, counted in requests.
-pub(crate) struct Retries(Mutex<u32>);
+/// The retry budget, measured in requests.
+pub(crate) struct RetryBudget(Mutex<u32>);
 
-impl Default for Retries {
+impl Default for RetryBudget {
     fn default() -> Self {
-        Retries(Mutex::new(SAVED_FIRST * REQUESTS_PER_RETRY))
+        RetryBudget(Mutex::new(INITIAL_RETRIES * REQUESTS_PER_RETRY))
     }
 }
 
-impl Retries {
-    /// A request begins and pays its tenth.
-    pub(crate) fn begin(&self) {
-        let mut purse = self.0.lock();
-        *purse = (*purse + 1).min(SAVED_MAX * REQUESTS_PER_RETRY);
+impl RetryBudget {
+    /// Adds a tenth of a retry for a new request.
+    pub(crate) fn deposit(&self) {
+        let mut balance = self.0.lock();
+        *balance = (*balance + 1).min(MAX_RETRIES * REQUESTS_PER_RETRY);
     }
 
-    /// Whether a repetition could be paid.
-    pub(crate) fn any(&self) -> bool {
+    /// Returns true if the budget allows a retry.
+    pub(crate) fn has_retry(&self) -> bool {
         *self.0.lock() >= REQUESTS_PER_RETRY
     }
 
-    /// Pays for a repetition, if there is enough.
-    pub(crate) fn take(&self) -> bool {
-        let mut purse = self.0.lock();
-        let Some(left) = purse.checked_sub(REQUESTS_PER_RETRY) else { return false };
-        *purse = left;
+    /// Deducts one retry. Returns false if the budget is exhausted.
+    pub(crate) fn try_withdraw(&self) -> bool {
+        let mut balance = self.0.lock();
+        let Some(remaining) = balance.checked_sub(REQUESTS_PER_RETRY) else { return false };
+        *balance = remaining;
         true
     }
 }
 
-/// What came of a request that was asked once more because its first answer had left it open. A refusal of the second says
-/// nothing of the first, which may be carried out.
-pub(crate) fn of_both<T>(
+/// Returns the overall outcome of a request that was retried after an indeterminate first attempt.
+/// If the retry was not applied, the first result stands, because that attempt may still take
+/// effect.
+pub(crate) fn combine_attempts<T>(
     first: Result<T, RequestError>,
-    again: Result<T, RequestError>,
+    retry: Result<T, RequestError>,
 ) -> Result<T, RequestError> {
-    match again {
-        Err(error) if error.effect() == Effect::NotApplied => first,
-        again => again,
+    match retry {
+        Err(error) if error.effect() == WriteEffect::NotApplied => first,
+        retry => retry,
     }
 }
 
@@ -66,40 +69,42 @@ pub(crate) fn of_both<T>(
 mod tests {
     use super::*;
 
-    /// An increment was sent and nobody answered; then nobody could be reached. It may have been counted, and who is told "not
-    /// applied" would count it again. What the second one leaves behind, or does, is the outcome.
+    /// An increment times out, and the retry finds no reachable node. The increment may have been
+    /// applied, so reporting "not applied" would make the caller count it twice. Any other result
+    /// of the retry is the outcome.
     #[test]
-    fn a_refused_repetition_does_not_undo_the_first() {
+    fn rejected_retry_keeps_the_unknown_outcome_of_the_first_attempt() {
         let node = || "n1".to_owned();
         let silent = || Err(RequestError::TimedOut { node: node(), ms: 400 });
         let refused = Err(RequestError::Unreachable { tried: Vec::new() });
         let error =
-            of_both::<()>(silent(), refused).expect_err("neither was carried out for certain");
-        assert_eq!(error.effect(), Effect::Unknown);
-        assert!(of_both(silent(), Ok(())).is_ok());
+            combine_attempts::<()>(silent(), refused).expect_err("neither attempt succeeded");
+        assert_eq!(error.effect(), WriteEffect::Unknown);
+        assert!(combine_attempts(silent(), Ok(())).is_ok());
         let lost = Err(RequestError::Lost { node: node(), reason: "closed".into() });
-        let error = of_both::<()>(silent(), lost).expect_err("nobody answered");
+        let error =
+            combine_attempts::<()>(silent(), lost).expect_err("neither attempt got a reply");
         assert!(matches!(error, RequestError::Lost { .. }));
     }
 
-    /// However many want to: ten at first, then one for ten requests; a calm saves up a hundred and no more.
+    /// The budget starts at ten retries, grows by one per ten requests, and is capped at a hundred.
     #[test]
-    fn repetitions_are_at_most_a_tenth() {
-        let retries = Retries::default();
+    fn retries_are_limited_to_a_tenth_of_requests() {
+        let retries = RetryBudget::default();
         let mut taken = 0;
         for requests in 1..=10_000_u32 {
-            retries.begin();
-            while retries.take() {
+            retries.deposit();
+            while retries.try_withdraw() {
                 taken += 1;
             }
-            assert!(taken <= SAVED_FIRST + requests / 10);
+            assert!(taken <= INITIAL_RETRIES + requests / 10);
         }
-        assert_eq!(taken, SAVED_FIRST + 1000);
-        assert!(!retries.any());
+        assert_eq!(taken, INITIAL_RETRIES + 1000);
+        assert!(!retries.has_retry());
         for _ in 0..10_000 {
-            retries.begin();
+            retries.deposit();
         }
-        assert!(retries.any());
-        assert_eq!((0..1000).filter(|_| retries.take()).count(), 100);
+        assert!(retries.has_retry());
+        assert_eq!((0..1000).filter(|_| retries.try_withdraw()).count(), 100);
     }
 }

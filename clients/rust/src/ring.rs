@@ -1,14 +1,17 @@
-//! Changes of the ring, as whoever asks for them sees it: propose, look, wait for a view, read the history.
+//! Ring changes from the client's side: proposing them, monitoring them, waiting for a view, and
+//! reading the history.
 //!
-//! Any member may be asked: it passes a proposal on to whoever leads the membership log. What has become of one that may have
-//! been heard the members' views tell (`fate`). Only a change that was planned for one epoch is repeated meanwhile, because
-//! the log takes it once at most; another command could be taken for a second wish.
+//! A proposal may be sent to any member, which forwards it to the leader of the membership log. If
+//! its outcome is unknown, the client determines it from the members' views (`find_outcome`).
+//! Meanwhile it resends only changes that were planned for a specific epoch, because the log
+//! applies those at most once. Any other command could be applied twice.
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_ring::{Command, Entry, Epoch, NodeId, Partition, Update, View};
+use atoll_ring::{Epoch, MembershipCommand, MembershipEntry, NodeId, Partition, View, ViewUpdate};
 use atoll_wire::{
-    Effect, ErrorCode, Failure, MovesQuery, MovesReport, Propose, Reply, Request, ViewQuery,
+    ErrorCode, Failure, MovesQuery, MovesReport, ProposeRequest, Reply, Request, ViewQuery,
+    WriteEffect,
 };
 use bytes::Bytes;
 use tokio::{
@@ -16,151 +19,165 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use crate::{Client, Options, RequestError, request::nonsense};
+use crate::{Client, Options, RequestError, request::invalid_reply};
 
-/// Why a change of the ring was not made, or is not known to be.
+/// An error from proposing a ring change.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// The ring is not changed like this. Nothing changed; the text says what to do.
+    /// The change is invalid. Nothing was changed; the message describes what to do.
     #[error("{0}")]
     Rejected(String),
-    /// No majority of the voters can be reached. Nothing changed; reads and writes go on.
+    /// A majority of the voters is unreachable. Nothing was changed; reads and writes continue.
     #[error("{0}")]
     Frozen(String),
-    /// Whoever asks was removed from the ring.
+    /// The requesting node was removed from the ring.
     #[error("{0}")]
     Removed(String),
-    /// It may have been made, or may still be: the view will tell.
-    #[error("whether the ring was changed is unknown: {0}")]
+    /// The change may have been applied, or may still be applied. Check the view to find out.
+    #[error("the outcome of the ring change is unknown: {0}")]
     Unknown(String),
-    /// Nobody could be asked, or we may not ask. Nothing changed.
+    /// No member could be reached, or the client lacks permission. Nothing was changed.
     #[error(transparent)]
     Request(RequestError),
 }
 
 impl Client {
-    /// Puts a command into the membership log, through whichever member can. Gives the epoch that it made.
+    /// Appends a command to the membership log through any available member. Returns the resulting
+    /// epoch.
     ///
-    /// While no member can, for want of a leader, they are asked again for as long as `timeout` allows. If an answer is
-    /// lost, or a majority was too slow, up to 20 s more are spent on finding out what has become of it.
+    /// While the log has no leader, the client retries until `timeout`. If a reply is lost or the
+    /// majority is too slow, it spends up to 20 more seconds determining the outcome.
     ///
     /// # Errors
     /// See [`ProposeError`].
     pub async fn propose(
         self: &Arc<Self>,
-        command: &Command,
+        command: &MembershipCommand,
         timeout: Duration,
     ) -> Result<Epoch, ProposeError> {
         let before = self.view().epoch();
         let mut deadline = Instant::now() + timeout;
-        let mut heard: Option<String> = None;
+        let mut indeterminate: Option<String> = None;
         loop {
-            let again = Instant::now() + FROZEN_PAUSE;
-            if heard.is_none() || may_come_twice(command) {
-                match (self.ask_members(command, deadline).await, &heard) {
+            let retry_at = Instant::now() + PROPOSE_RETRY_INTERVAL;
+            if indeterminate.is_none() || is_idempotent(command) {
+                match (self.propose_to_any(command, deadline).await, &indeterminate) {
                     (Ok(epoch), _) => return Ok(epoch),
-                    (Err(ProposeError::Unknown(why)), None) => {
-                        deadline = deadline.max(Instant::now() + FIND_OUT_LIMIT);
-                        heard = Some(why);
+                    (Err(ProposeError::Unknown(reason)), None) => {
+                        deadline = deadline.max(Instant::now() + OUTCOME_TIMEOUT);
+                        indeterminate = Some(reason);
                     }
-                    (Err(ProposeError::Frozen(_)), None) if again < deadline => {}
+                    (Err(ProposeError::Frozen(_)), None) if retry_at < deadline => {}
                     (Err(error), None) => return Err(error),
-                    (Err(_), Some(_)) => {} // that is about the second one
+                    (Err(_), Some(_)) => {} // This error concerns only the retry.
                 }
             }
-            if let Some(unknown) = &heard {
-                match self.fate(command, before).await {
-                    Fate::Taken(epoch) => return Ok(epoch),
-                    Fate::Refused(why) => return Err(ProposeError::Rejected(why)),
-                    Fate::Open if again < deadline => {}
-                    Fate::Open => return Err(ProposeError::Unknown(unknown.clone())),
+            if let Some(unknown) = &indeterminate {
+                match self.find_outcome(command, before).await {
+                    CommandOutcome::Applied(epoch) => return Ok(epoch),
+                    CommandOutcome::Refused(reason) => return Err(ProposeError::Rejected(reason)),
+                    CommandOutcome::Undecided if retry_at < deadline => {}
+                    CommandOutcome::Undecided => {
+                        return Err(ProposeError::Unknown(unknown.clone()));
+                    }
                 }
             }
-            sleep_until(again).await;
+            sleep_until(retry_at).await;
         }
     }
 
-    /// Asks one member after the other, until one has an answer that another would not better.
-    async fn ask_members(
+    /// Tries the members in order until one returns a result that another member could not improve
+    /// on.
+    async fn propose_to_any(
         &self,
-        command: &Command,
+        command: &MembershipCommand,
         deadline: Instant,
     ) -> Result<Epoch, ProposeError> {
-        let mut last = None;
+        let mut last_error = None;
         let view = self.view();
         for member in view.members() {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 break;
             }
-            match self.propose_to(member.id, command, left).await {
-                Err(error @ ProposeError::Frozen(_)) => last = Some(error),
-                Err(error @ ProposeError::Request(_)) if may_ask_another(&error) => {
-                    // why the ring is frozen says more than who is down
-                    last.get_or_insert(error);
+            match self.propose_to(member.id, command, remaining).await {
+                Err(error @ ProposeError::Frozen(_)) => last_error = Some(error),
+                Err(error @ ProposeError::Request(_)) if may_try_another_member(&error) => {
+                    // The reason why the ring is frozen is more informative than an unreachable
+                    // member.
+                    last_error.get_or_insert(error);
                 }
                 done => return done,
             }
         }
-        Err(last.unwrap_or_else(|| ProposeError::Frozen("no member was asked in time".into())))
+        Err(last_error.unwrap_or_else(|| {
+            ProposeError::Frozen("timed out before any member could be contacted".into())
+        }))
     }
 
-    /// What has become of a command that may have been heard, as far as the members' newest view and what they remember of
-    /// the log after `before` tell.
-    async fn fate(self: &Arc<Self>, command: &Command, before: Epoch) -> Fate {
-        let view = self.refresh(VIEW_ANSWER).await;
+    /// Determines the outcome of a command that may have been received, from the members' newest
+    /// view and their log entries after `before`.
+    async fn find_outcome(
+        self: &Arc<Self>,
+        command: &MembershipCommand,
+        before: Epoch,
+    ) -> CommandOutcome {
+        let view = self.refresh(VIEW_TIMEOUT).await;
         let since = match command {
-            Command::Change { base, .. } => *base,
+            MembershipCommand::Change { base, .. } => *base,
             _ => before,
         };
         if view.epoch() <= since {
-            return Fate::Open;
+            return CommandOutcome::Undecided;
         }
         for member in view.members() {
-            let Ok(entries) = self.history(member.id, since, VIEW_ANSWER).await else { continue };
+            let Ok(entries) = self.history(member.id, since, VIEW_TIMEOUT).await else { continue };
             if !entries.is_empty() {
-                return fate_in(&entries, command);
+                return outcome_from_entries(&entries, command);
             }
         }
-        fate_by_view(&view, command)
+        outcome_from_view(&view, command)
     }
 
-    /// The same through a certain member.
+    /// Like [`Client::propose`], but makes a single attempt through the given member.
     ///
     /// # Errors
     /// See [`ProposeError`].
     pub async fn propose_to(
         &self,
         node: NodeId,
-        command: &Command,
+        command: &MembershipCommand,
         timeout: Duration,
     ) -> Result<Epoch, ProposeError> {
         let command = postcard::to_stdvec(command).expect("a command is plain data").into();
-        let request = Request::Propose(Propose { command });
+        let request = Request::Propose(ProposeRequest { command });
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
         match self.send(&Bytes::new(), &request, &options).await {
             Ok((_, Reply::Proposed(proposed))) => Ok(Epoch(proposed.epoch)),
-            Ok((node, _)) => Err(ProposeError::Unknown(nonsense(node, "no epoch").to_string())),
-            Err(error) => Err(not_proposed(error)),
+            Ok((node, _)) => {
+                Err(ProposeError::Unknown(invalid_reply(node, "expected an epoch").to_string()))
+            }
+            Err(error) => Err(to_propose_error(error)),
         }
     }
 
-    /// How the moves go, as each member tells it.
+    /// Returns each member's report on the progress of partition moves.
     pub async fn moves(
         self: &Arc<Self>,
         timeout: Duration,
     ) -> Vec<(NodeId, Result<MovesReport, RequestError>)> {
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         for member in self.view().members() {
             let (client, node) = (self.clone(), member.id);
-            asked.spawn(async move { (node, client.moves_of(node, timeout).await) });
+            requests.spawn(async move { (node, client.moves_of(node, timeout).await) });
         }
-        let mut answers = asked.join_all().await;
+        let mut answers = requests.join_all().await;
         answers.sort_by_key(|(node, _)| *node);
         answers
     }
 
-    /// How the moves go that a member takes part in, and how it sees the membership log.
+    /// Returns the progress of the partition moves in which a member takes part, and its state of
+    /// the membership log.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -172,39 +189,45 @@ impl Client {
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
         match self.send(&Bytes::new(), &Request::Moves(MovesQuery {}), &options).await? {
             (_, Reply::Moves(report)) => Ok(report),
-            (node, _) => Err(nonsense(node, "no report of moves")),
+            (node, _) => Err(invalid_reply(node, "expected a report of partition moves")),
         }
     }
 
-    /// Takes the newest view that any member has within `timeout`, and gives it.
+    /// Queries all members for up to `timeout`, then installs and returns the newest view.
     pub async fn refresh(self: &Arc<Self>, timeout: Duration) -> Arc<View> {
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         for member in self.view().members() {
             let (client, node) = (self.clone(), member.id);
-            // every answer names its sender's epoch, and the client takes the view of whoever is ahead
-            asked.spawn(async move { client.status(node, timeout).await.is_ok() });
+            // Every reply carries its sender's epoch, and the client fetches the view from any node
+            // that is ahead.
+            requests.spawn(async move { client.status(node, timeout).await.is_ok() });
         }
-        asked.join_all().await;
+        requests.join_all().await;
         self.view()
     }
 
-    /// Waits until some member's view is at least of this epoch, for `limit` at most. `None`: none was.
-    pub async fn view_of(self: &Arc<Self>, epoch: Epoch, limit: Duration) -> Option<Arc<View>> {
+    /// Waits until some member's view has reached `epoch`. Returns `None` if that does not happen
+    /// within `limit`.
+    pub async fn wait_for_epoch(
+        self: &Arc<Self>,
+        epoch: Epoch,
+        limit: Duration,
+    ) -> Option<Arc<View>> {
         let deadline = Instant::now() + limit;
         loop {
-            let view = self.refresh(VIEW_ANSWER).await;
+            let view = self.refresh(VIEW_TIMEOUT).await;
             if view.epoch() >= epoch {
                 return Some(view);
             }
             if Instant::now() >= deadline {
                 return None;
             }
-            sleep(VIEW_PAUSE).await;
+            sleep(VIEW_POLL_INTERVAL).await;
         }
     }
 
-    /// What a member remembers of the log after this epoch, the oldest first. Empty if it has nothing newer, or no longer
-    /// knows what came so early.
+    /// Returns a member's membership log entries after an epoch, oldest first. The result is empty
+    /// if the member has no newer entries or no longer retains entries that old.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -213,94 +236,104 @@ impl Client {
         node: NodeId,
         after: Epoch,
         timeout: Duration,
-    ) -> Result<Vec<Entry>, RequestError> {
+    ) -> Result<Vec<MembershipEntry>, RequestError> {
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
-        let query = Request::View(ViewQuery { have: after.0 });
+        let query = Request::View(ViewQuery { known_epoch: after.0 });
         match self.send(&Bytes::new(), &query, &options).await? {
             (node, Reply::View(reply)) => match postcard::from_bytes(&reply.view) {
-                Ok(Update::Entries(entries)) => Ok(entries),
-                Ok(Update::View(_)) => Ok(Vec::new()),
-                Err(error) => Err(nonsense(node, &format!("no view: {error}"))),
+                Ok(ViewUpdate::Entries(entries)) => Ok(entries),
+                Ok(ViewUpdate::View(_)) => Ok(Vec::new()),
+                Err(error) => Err(invalid_reply(node, &format!("malformed view: {error}"))),
             },
-            (node, _) => Err(nonsense(node, "no view")),
+            (node, _) => Err(invalid_reply(node, "expected a view")),
         }
     }
 }
 
-/// What has become of a command.
+/// The outcome of a proposed command.
 #[derive(Debug, PartialEq, Eq)]
-enum Fate {
-    /// The log has taken it.
-    Taken(Epoch),
-    /// The log will never take it, and this is why.
+enum CommandOutcome {
+    /// The log applied the command.
+    Applied(Epoch),
+    /// The log will never apply the command, for the given reason.
     Refused(String),
-    /// It may still be taken.
-    Open,
+    /// The command may still be applied.
+    Undecided,
 }
 
-/// Whether the log takes a command once at most, however often it hears it: it is planned for one epoch, and makes the next.
-fn may_come_twice(command: &Command) -> bool {
-    matches!(command, Command::Change { .. })
+/// Returns true if the log applies a command at most once, because it is planned for one epoch and
+/// creates the next.
+fn is_idempotent(command: &MembershipCommand) -> bool {
+    matches!(command, MembershipCommand::Change { .. })
 }
 
-/// What the first entries after an epoch say of a command. Two equal ones are the same wish.
-fn fate_in(entries: &[Entry], command: &Command) -> Fate {
+/// Determines a command's outcome from the first entries after an epoch. Equal commands are treated
+/// as the same proposal.
+fn outcome_from_entries(
+    entries: &[MembershipEntry],
+    command: &MembershipCommand,
+) -> CommandOutcome {
     if let Some(entry) = entries.iter().find(|entry| entry.command == *command) {
-        return Fate::Taken(entry.epoch);
+        return CommandOutcome::Applied(entry.epoch);
     }
     match command {
-        Command::Change { base, .. } if entries[0].epoch.0 == base.0 + 1 => Fate::Refused(format!(
-            "this was made for epoch {base}, and another change was faster: make it again"
-        )),
-        _ => Fate::Open,
+        MembershipCommand::Change { base, .. } if entries[0].epoch.0 == base.0 + 1 => {
+            CommandOutcome::Refused(format!(
+                "the change was planned for epoch {base}, but another change was applied first; \
+                 plan it again"
+            ))
+        }
+        _ => CommandOutcome::Undecided,
     }
 }
 
-/// What a view alone says of a command, where the entries are too large to be told.
-fn fate_by_view(view: &View, command: &Command) -> Fate {
-    let is_there = match command {
-        Command::Change { base, moves, .. } => {
-            let goes_there = |(partition, owners): (&Partition, &Vec<NodeId>)| {
+/// Determines a command's outcome from the view alone, for when the entries are too large to be
+/// sent.
+fn outcome_from_view(view: &View, command: &MembershipCommand) -> CommandOutcome {
+    let is_applied = match command {
+        MembershipCommand::Change { base, moves, .. } => {
+            let is_target = |(partition, owners): (&Partition, &Vec<NodeId>)| {
                 let wanted = view.wanted().get(partition).map(Vec::as_slice);
-                wanted.unwrap_or_else(|| view.settled(*partition)) == owners
+                wanted.unwrap_or_else(|| view.target_owners(*partition)) == owners
             };
-            return match !moves.is_empty() && moves.iter().all(goes_there) {
-                true => Fate::Taken(Epoch(base.0 + 1)),
-                false => Fate::Open, // or taken, and cancelled since
+            return match !moves.is_empty() && moves.iter().all(is_target) {
+                true => CommandOutcome::Applied(Epoch(base.0 + 1)),
+                false => CommandOutcome::Undecided, // It may also have been applied and then cancelled.
             };
         }
-        Command::Invite { invitation, .. } => {
+        MembershipCommand::Invite { invitation, .. } => {
             view.invitations().iter().any(|open| open.id == *invitation)
         }
-        Command::Register { node, address, .. } | Command::Readdress { node, address } => {
+        MembershipCommand::Register { node, address, .. }
+        | MembershipCommand::Readdress { node, address } => {
             view.member(*node).is_some_and(|member| member.address == *address)
         }
-        Command::Incarnation { node, incarnation } => {
+        MembershipCommand::Incarnation { node, incarnation } => {
             view.member(*node).is_some_and(|member| member.incarnation >= *incarnation)
         }
-        Command::Retire { node } => view.removed_since(*node).is_some(),
-        Command::Begin { .. }
-        | Command::Finish { .. }
-        | Command::Cancel
-        | Command::Voters { .. }
-        | Command::Recovered { .. } => false,
+        MembershipCommand::Retire { node } => view.removed_since(*node).is_some(),
+        MembershipCommand::Begin { .. }
+        | MembershipCommand::Finish { .. }
+        | MembershipCommand::Cancel
+        | MembershipCommand::Voters { .. }
+        | MembershipCommand::Recovered { .. } => false,
     };
-    if is_there { Fate::Taken(view.epoch()) } else { Fate::Open }
+    if is_applied { CommandOutcome::Applied(view.epoch()) } else { CommandOutcome::Undecided }
 }
 
-/// How long it may take to find out what has become of a command.
-const FIND_OUT_LIMIT: Duration = Duration::from_secs(20);
+/// The time allowed for determining the outcome of a command.
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Between two rounds of asking everybody, when nobody leads.
-const FROZEN_PAUSE: Duration = Duration::from_secs(1);
+/// The interval between passes over the members while there is no leader.
+const PROPOSE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long one member may take to say which epoch it has.
-const VIEW_ANSWER: Duration = Duration::from_secs(1);
+/// The timeout for one member to report its epoch.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Between two looks for a view.
-const VIEW_PAUSE: Duration = Duration::from_millis(100);
+/// The interval between polls for a newer view.
+const VIEW_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-fn not_proposed(error: RequestError) -> ProposeError {
+fn to_propose_error(error: RequestError) -> ProposeError {
     match error {
         RequestError::Failed(failure) => {
             let Failure { code, effect, detail, .. } = *failure;
@@ -308,25 +341,27 @@ fn not_proposed(error: RequestError) -> ProposeError {
                 (ErrorCode::RingRejected, _) => ProposeError::Rejected(detail),
                 (ErrorCode::RingFrozen, _) => ProposeError::Frozen(detail),
                 (ErrorCode::Removed, _) => ProposeError::Removed(detail),
-                (_, Effect::NotApplied) => {
+                (_, WriteEffect::NotApplied) => {
                     let failure = Failure::refused(code, detail);
                     ProposeError::Request(RequestError::Failed(Box::new(failure)))
                 }
-                (_, Effect::Applied(_) | Effect::Unknown) => ProposeError::Unknown(detail),
+                (_, WriteEffect::Applied(_) | WriteEffect::Unknown) => {
+                    ProposeError::Unknown(detail)
+                }
             }
         }
-        error if error.effect() == Effect::NotApplied => ProposeError::Request(error),
+        error if error.effect() == WriteEffect::NotApplied => ProposeError::Request(error),
         error => ProposeError::Unknown(error.to_string()),
     }
 }
 
-/// Whether another member may do better than one that has certainly done nothing.
-fn may_ask_another(error: &ProposeError) -> bool {
+/// Returns true if the command was definitely not applied and another member may succeed.
+fn may_try_another_member(error: &ProposeError) -> bool {
     match error {
         ProposeError::Request(RequestError::Failed(failure)) => {
-            let is_of_the_asker =
+            let client_errors =
                 [ErrorCode::NotPermitted, ErrorCode::Malformed, ErrorCode::OtherCluster];
-            !is_of_the_asker.contains(&failure.code)
+            !client_errors.contains(&failure.code)
         }
         ProposeError::Request(RequestError::Unreachable { .. }) => true,
         ProposeError::Request(_)
@@ -339,34 +374,34 @@ fn may_ask_another(error: &ProposeError) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use atoll_ring::{ClusterId, Member, MemberState, Partitions, Plan, Wish};
+    use atoll_ring::{ClusterId, Member, MemberState, Partitions, RebalancePlan, TopologyChange};
 
     use super::*;
 
-    fn failed(code: ErrorCode, effect: Effect) -> RequestError {
+    fn failed(code: ErrorCode, effect: WriteEffect) -> RequestError {
         RequestError::Failed(Box::new(Failure { effect, ..Failure::refused(code, "why") }))
     }
 
-    /// What each failure says of the ring. Only what has certainly changed nothing may be asked of another member.
+    /// Only a command that was definitely not applied may be sent to another member.
     #[test]
-    fn what_a_failure_says_of_the_ring() {
-        let of = |error| not_proposed(error);
-        let certain = Effect::NotApplied;
+    fn request_errors_map_to_propose_errors() {
+        let convert = |error| to_propose_error(error);
+        let certain = WriteEffect::NotApplied;
         assert!(matches!(
-            of(failed(ErrorCode::RingRejected, certain)),
-            ProposeError::Rejected(why) if why == "why"
+            convert(failed(ErrorCode::RingRejected, certain)),
+            ProposeError::Rejected(reason) if reason == "why"
         ));
-        assert!(matches!(of(failed(ErrorCode::RingFrozen, certain)), ProposeError::Frozen(_)));
-        assert!(matches!(of(failed(ErrorCode::Removed, certain)), ProposeError::Removed(_)));
+        assert!(matches!(convert(failed(ErrorCode::RingFrozen, certain)), ProposeError::Frozen(_)));
+        assert!(matches!(convert(failed(ErrorCode::Removed, certain)), ProposeError::Removed(_)));
         for unknown in [
-            failed(ErrorCode::DeadlinePassed, Effect::Unknown),
-            failed(ErrorCode::Overloaded, Effect::Unknown),
+            failed(ErrorCode::DeadlinePassed, WriteEffect::Unknown),
+            failed(ErrorCode::Overloaded, WriteEffect::Unknown),
             RequestError::TimedOut { node: "n1".into(), ms: 1 },
             RequestError::Lost { node: "n1".into(), reason: String::new() },
         ] {
-            let error = of(unknown);
+            let error = convert(unknown);
             assert!(matches!(error, ProposeError::Unknown(_)), "{error:?}");
-            assert!(!may_ask_another(&error));
+            assert!(!may_try_another_member(&error));
         }
         for (error, another) in [
             (failed(ErrorCode::Stopping, certain), true),
@@ -374,39 +409,56 @@ mod tests {
             (RequestError::Unreachable { tried: Vec::new() }, true),
             (failed(ErrorCode::NotPermitted, certain), false),
         ] {
-            assert_eq!(may_ask_another(&of(error)), another);
+            assert_eq!(may_try_another_member(&convert(error)), another);
         }
     }
-    fn change(base: u64, moves: &[(u16, [u32; 3])]) -> Command {
+    fn change(base: u64, moves: &[(u16, [u32; 3])]) -> MembershipCommand {
         let moves = moves.iter().map(|(at, owners)| (Partition(*at), owners.map(NodeId).to_vec()));
-        let wish = Wish::Rebalance;
-        Command::Change { base: Epoch(base), wish, moves: moves.collect() }
+        let topology_change = TopologyChange::Rebalance;
+        MembershipCommand::Change {
+            base: Epoch(base),
+            change: topology_change,
+            moves: moves.collect(),
+        }
     }
 
-    /// The first entries after the epoch that a change was made for decide it; other commands are decided by their own
-    /// entry only.
+    /// A change is decided by the first entries after its base epoch. Other commands are decided
+    /// only by their own entry.
     #[test]
-    fn what_entries_say_of_a_command() {
-        let entry = |epoch, command| Entry { epoch: Epoch(epoch), at_ms: 0, command };
+    fn outcome_is_determined_from_log_entries() {
+        let entry = |epoch, command| MembershipEntry { epoch: Epoch(epoch), at_ms: 0, command };
         let ours = change(5, &[(1, [1, 2, 3])]);
-        let others = entry(6, Command::Cancel);
+        let others = entry(6, MembershipCommand::Cancel);
         assert_eq!(
-            fate_in(&[entry(6, ours.clone()), entry(7, Command::Cancel)], &ours),
-            Fate::Taken(Epoch(6))
+            outcome_from_entries(
+                &[entry(6, ours.clone()), entry(7, MembershipCommand::Cancel)],
+                &ours
+            ),
+            CommandOutcome::Applied(Epoch(6))
         );
-        assert!(matches!(fate_in(std::slice::from_ref(&others), &ours), Fate::Refused(_)));
-        let invite =
-            |number| Command::Invite { invitation: [number; 16], node: NodeId(4), expires_ms: 1 };
+        assert!(matches!(
+            outcome_from_entries(std::slice::from_ref(&others), &ours),
+            CommandOutcome::Refused(_)
+        ));
+        let invite = |number| MembershipCommand::Invite {
+            invitation: [number; 16],
+            node: NodeId(4),
+            expires_ms: 1,
+        };
         assert_eq!(
-            fate_in(&[others.clone(), entry(7, invite(1))], &invite(1)),
-            Fate::Taken(Epoch(7))
+            outcome_from_entries(&[others.clone(), entry(7, invite(1))], &invite(1)),
+            CommandOutcome::Applied(Epoch(7))
         );
-        assert_eq!(fate_in(&[others, entry(7, invite(2))], &invite(1)), Fate::Open);
+        assert_eq!(
+            outcome_from_entries(&[others, entry(7, invite(2))], &invite(1)),
+            CommandOutcome::Undecided
+        );
     }
 
-    /// Where the entry is not told, the view shows whether all of a change is wanted, on its way, or done.
+    /// Without the entry, the view shows whether all moves of a change are planned, in progress or
+    /// finished.
     #[test]
-    fn what_a_view_says_of_a_change() {
+    fn outcome_of_a_change_is_determined_from_the_view() {
         let member = |id: u16| Member {
             id: NodeId(id.into()),
             incarnation: 0,
@@ -417,22 +469,30 @@ mod tests {
         };
         let (partitions, members) = (Partitions::new(64).unwrap(), (1..=4).map(member).collect());
         let (first, _) = View::create(ClusterId([7; 16]), partitions, 3, members).unwrap();
-        let plan = Plan::of(&first, &Wish::Leave { node: NodeId(2) }).unwrap();
-        let (ours, begun) = (plan.command(), plan.order[..1].to_vec());
-        assert_eq!(fate_by_view(&first, &ours), Fate::Open);
+        let plan = RebalancePlan::new(&first, &TopologyChange::Leave { node: NodeId(2) }).unwrap();
+        let (ours, started) = (plan.command(), plan.order[..1].to_vec());
+        assert_eq!(outcome_from_view(&first, &ours), CommandOutcome::Undecided);
         let next = |view: &View, command| {
             let epoch = Epoch(view.epoch().0 + 1);
-            view.apply(&Entry { epoch, at_ms: 0, command }).unwrap()
+            view.apply(&MembershipEntry { epoch, at_ms: 0, command }).unwrap()
         };
-        let taken = next(&first, ours.clone());
-        let joint = next(&taken, Command::Begin { partitions: begun.clone() });
-        let done = Command::Finish { partitions: vec![(begun[0], joint.epoch())] };
+        let applied = next(&first, ours.clone());
+        let joint = next(&applied, MembershipCommand::Begin { partitions: started.clone() });
+        let done = MembershipCommand::Finish { partitions: vec![(started[0], joint.epoch())] };
         let done = next(&joint, done);
-        for view in [&taken, &joint, &done] {
-            assert_eq!(fate_by_view(view, &ours), Fate::Taken(taken.epoch()), "{}", view.epoch());
+        for view in [&applied, &joint, &done] {
+            assert_eq!(
+                outcome_from_view(view, &ours),
+                CommandOutcome::Applied(applied.epoch()),
+                "{}",
+                view.epoch()
+            );
         }
-        assert_eq!(fate_by_view(&next(&done, Command::Cancel), &ours), Fate::Open);
-        let other = Plan::of(&first, &Wish::Leave { node: NodeId(3) }).unwrap();
-        assert_eq!(fate_by_view(&taken, &other.command()), Fate::Open);
+        assert_eq!(
+            outcome_from_view(&next(&done, MembershipCommand::Cancel), &ours),
+            CommandOutcome::Undecided
+        );
+        let other = RebalancePlan::new(&first, &TopologyChange::Leave { node: NodeId(3) }).unwrap();
+        assert_eq!(outcome_from_view(&applied, &other.command()), CommandOutcome::Undecided);
     }
 }

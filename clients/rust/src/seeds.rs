@@ -1,12 +1,14 @@
-//! The seeds of a profile follow the cluster.
+//! Keeps the seeds in a profile up to date with the cluster's membership.
 //!
-//! Nodes come and go. A profile that went on naming the first ones would lead nowhere once they are all replaced, though
-//! nothing is wrong with the cluster. So whenever a client takes over a view it looks whether the file that its profile came
-//! from names all members; if not, their addresses are written there. Everything else in the file stays as it is.
+//! A profile that listed only the original nodes would stop working once they were all replaced,
+//! even though the cluster is healthy. Whenever the client installs a view, it therefore checks
+//! that the profile's file lists all members, and otherwise writes their addresses to it. The rest
+//! of the file is preserved.
 //!
-//! A few seeds that are no member's stay behind them: one may be the address of a load balancer, and the view may be of a node
-//! that was away for long. A file that is read-only, or somebody else's, is left alone. That it could not be written is no
-//! error of the request that found it out.
+//! A few seeds that are not members are retained at the end of the list, because one may be a load
+//! balancer and the view may come from an outdated node. A file that is read-only or owned by
+//! another user is not modified. Failure to write the file does not fail the request that triggered
+//! the update.
 
 use std::{
     collections::BTreeSet,
@@ -25,43 +27,42 @@ use serde::Deserialize;
 
 use crate::{Profile, profile::ProfileFile};
 
-/// The seeds in the file of a profile; none if it came from no file.
-pub(crate) struct Seeds {
+/// Updates the seeds in a profile's file. Does nothing if the profile was not loaded from a file.
+pub(crate) struct SeedUpdater {
     cluster: ClusterId,
-    file: Option<Arc<Mutex<File>>>,
+    file: Option<Arc<Mutex<SeedFile>>>,
 }
 
-/// The file as we know it, and the view that it shall fit.
-struct File {
+/// The last known seeds in the file, and the view that they should match.
+struct SeedFile {
     path: PathBuf,
     seeds: Vec<SocketAddr>,
     view: Option<Arc<View>>,
 }
 
-/// The part of a profile that is looked at here, and where its seeds stand in the text.
+/// The profile fields that are needed here, with the position of the seeds in the text.
 #[derive(Deserialize)]
-struct There {
+struct ProfileSeeds {
     cluster: ClusterId,
     seeds: toml::Spanned<Vec<SocketAddr>>,
 }
 
-/// Seeds that are no member's and are kept all the same.
-const OTHERS_MAX: usize = 4;
+/// The maximum number of seeds that are retained although they are not members.
+const MAX_NON_MEMBER_SEEDS: usize = 4;
 
-impl Seeds {
-    /// Those of this profile.
-    pub(crate) fn of(profile: &Profile) -> Self {
-        let file = |ProfileFile { path, seeds }| File { path, seeds, view: None };
+impl SeedUpdater {
+    pub(crate) fn for_profile(profile: &Profile) -> Self {
+        let file = |ProfileFile { path, seeds }| SeedFile { path, seeds, view: None };
         let file = profile.file.clone().map(|read| Arc::new(Mutex::new(file(read))));
-        Seeds { cluster: profile.cluster, file }
+        SeedUpdater { cluster: profile.cluster, file }
     }
 
     /// Brings the file up to date with a view, which must be newer than the last one.
-    pub(crate) async fn follow(&self, view: Arc<View>) {
+    pub(crate) async fn update(&self, view: Arc<View>) {
         let Some(file) = self.file.clone() else { return };
         {
             let mut file = file.lock();
-            if fresh(&file.seeds, &view).is_none() {
+            if updated_seeds(&file.seeds, &view).is_none() {
                 return;
             }
             file.view = Some(view);
@@ -73,64 +74,74 @@ impl Seeds {
             match rewrite(&file.path, cluster, &view) {
                 Ok(seeds) => file.seeds = seeds,
                 Err(error) => {
-                    tracing::debug!(path = %file.path.display(), %error, "its seeds stay as they are");
+                    tracing::debug!(path = %file.path.display(), %error, "cannot update the seeds in the profile");
                 }
             }
         });
-        let _ = writing.await; // errs only where the runtime ends, and the next client writes the same
+        // Fails only if the runtime is shutting down; the next client makes the same update.
+        let _ = writing.await;
     }
 }
 
-/// The seeds that shall stand there; `None` if those that do will do.
-fn fresh(seeds: &[SocketAddr], view: &View) -> Option<Vec<SocketAddr>> {
-    let living = view.members().iter().filter(|member| member.state != MemberState::Dead);
-    let mut fresh: Vec<SocketAddr> = living.map(|member| member.address).collect();
-    let members: BTreeSet<SocketAddr> = fresh.iter().copied().collect();
-    let named: BTreeSet<SocketAddr> = seeds.iter().copied().collect();
+/// Returns the updated seeds, or `None` if no update is needed.
+fn updated_seeds(seeds: &[SocketAddr], view: &View) -> Option<Vec<SocketAddr>> {
+    let live_members = view.members().iter().filter(|member| member.state != MemberState::Dead);
+    let mut updated: Vec<SocketAddr> = live_members.map(|member| member.address).collect();
+    let members: BTreeSet<SocketAddr> = updated.iter().copied().collect();
+    let listed: BTreeSet<SocketAddr> = seeds.iter().copied().collect();
     let others = seeds.iter().copied().filter(|seed| !members.contains(seed));
     let others: Vec<SocketAddr> = others.collect();
-    let too_many = others.len().saturating_sub(OTHERS_MAX);
-    if members.is_subset(&named) && too_many == 0 {
+    let too_many = others.len().saturating_sub(MAX_NON_MEMBER_SEEDS);
+    if members.is_subset(&listed) && too_many == 0 {
         return None;
     }
-    fresh.extend_from_slice(&others[too_many..]); // the last ones have stood there longest
-    Some(fresh)
+    updated.extend_from_slice(&others[too_many..]); // The last ones are the oldest.
+    Some(updated)
 }
 
-/// Makes the seeds in a profile fit a view, unless it is another cluster's by now, and gives them.
+/// Updates the seeds in a profile to match a view and returns them. Fails if the file now refers to
+/// another cluster.
 fn rewrite(path: &Path, cluster: ClusterId, view: &View) -> io::Result<Vec<SocketAddr>> {
-    let path = fs::canonicalize(path)?; // a link to a profile stays one
-    let about = fs::metadata(&path)?;
-    if about.permissions().readonly() {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it is read-only"));
+    let path = fs::canonicalize(path)?; // Preserve a symbolic link to the profile.
+    let metadata = fs::metadata(&path)?;
+    if metadata.permissions().readonly() {
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the file is read-only"));
     }
     let text = small_file::read_text(&path, SETTINGS_BYTES_MAX)?;
-    let there: There = toml::from_str(&text)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, small_file::in_short(error)))?;
-    if there.cluster != cluster {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "it is of another cluster now"));
+    let stored: ProfileSeeds = toml::from_str(&text).map_err(|error| {
+        io::Error::new(io::ErrorKind::InvalidData, small_file::truncate_message(error))
+    })?;
+    if stored.cluster != cluster {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the file now refers to another cluster",
+        ));
     }
-    let span = there.seeds.span();
-    let there = there.seeds.into_inner();
-    let Some(seeds) = fresh(&there, view) else {
-        return Ok(there); // somebody else was faster
+    let span = stored.seeds.span();
+    let stored = stored.seeds.into_inner();
+    let Some(seeds) = updated_seeds(&stored, view) else {
+        return Ok(stored); // Another process has already updated the file.
     };
     let list: Vec<String> = seeds.iter().map(|seed| format!("\"{seed}\"")).collect();
     let text = format!("{}[{}]{}", &text[..span.start], list.join(", "), &text[span.end..]);
 
-    let mut beside = path.clone().into_os_string();
-    beside.push(format!(".{}.new", std::process::id())); // many programs may find out at the same time
-    let mut file = OpenOptions::new().write(true).create_new(true).open(&beside)?;
-    let mut put = || {
-        if file.metadata()?.uid() != about.uid() {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it is somebody else's"));
+    let mut temp_path = path.clone().into_os_string();
+    // Many processes may update the file concurrently.
+    temp_path.push(format!(".{}.new", std::process::id()));
+    let mut file = OpenOptions::new().write(true).create_new(true).open(&temp_path)?;
+    let mut replace = || {
+        if file.metadata()?.uid() != metadata.uid() {
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "the file is owned by another user",
+            ));
         }
-        file.set_permissions(about.permissions())?;
+        file.set_permissions(metadata.permissions())?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&beside, &path)
+        fs::rename(&temp_path, &path)
     };
-    put().inspect_err(|_| drop(fs::remove_file(&beside)))?;
+    replace().inspect_err(|_| drop(fs::remove_file(&temp_path)))?;
     Ok(seeds)
 }
 
@@ -161,63 +172,68 @@ mod tests {
         Arc::new(View::create(CLUSTER, partitions, 1, members.collect()).unwrap().0)
     }
 
-    fn written(folder: &Path, seeds: &str) -> (PathBuf, Seeds) {
-        let path = folder.join("profile.toml");
+    fn write_profile(dir: &Path, seeds: &str) -> (PathBuf, SeedUpdater) {
+        let path = dir.join("profile.toml");
         let text = format!(
-            "# mine\ncluster = \"{CLUSTER}\"\nseeds = {seeds} # n1\nca = \"ca.pem\"\ncertificate = \"user.pem\"\nkey = \"user.key\"\n"
+            "# mine\ncluster = \"{CLUSTER}\"\nseeds = {seeds} # n1\nca = \
+                 \"ca.pem\"\ncertificate = \"user.pem\"\nkey = \"user.key\"\n"
         );
         fs::write(&path, text).unwrap();
-        let seeds = Seeds::of(&Profile::load(&path).unwrap());
+        let seeds = SeedUpdater::for_profile(&Profile::load(&path).unwrap());
         (path, seeds)
     }
 
-    /// Once all first nodes were replaced, a profile led nowhere. Now each view that a client sees brings it up to date; comments,
-    /// other fields and permissions stay, and nothing is left beside the file.
+    /// Each view updates the seeds. Comments, other fields and permissions are preserved, and no
+    /// temporary file is left behind.
     #[tokio::test]
-    async fn a_profile_outlives_its_first_nodes() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, seeds) = written(folder.path(), "[\n  \"127.0.0.1:1\"\n]");
+    async fn seeds_are_updated_when_the_original_nodes_are_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, seeds) = write_profile(dir.path(), "[\n  \"127.0.0.1:1\"\n]");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-        for (ports, now) in [(&[1, 2][..], &[1, 2][..]), (&[2], &[1, 2]), (&[2, 3], &[2, 3, 1])] {
-            seeds.follow(view(ports)).await;
-            let now: Vec<SocketAddr> = now.iter().copied().map(at).collect();
-            assert_eq!(Profile::load(&path).unwrap().seeds, now, "{ports:?}");
+        for (ports, expected) in
+            [(&[1, 2][..], &[1, 2][..]), (&[2], &[1, 2]), (&[2, 3], &[2, 3, 1])]
+        {
+            seeds.update(view(ports)).await;
+            let expected: Vec<SocketAddr> = expected.iter().copied().map(at).collect();
+            assert_eq!(Profile::load(&path).unwrap().seeds, expected, "{ports:?}");
         }
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.starts_with("# mine\ncluster"), "{text}");
         assert!(text.contains("\", \"127.0.0.1:1\"] # n1\nca = \"ca.pem\"\n"), "{text}");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o640);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
-    /// What stood there first, as a load balancer does, stays; of those that were members once only some.
+    /// The original seed, such as a load balancer, is retained, but only some former members are.
     #[test]
-    fn a_few_others_are_kept() {
+    fn limited_number_of_non_member_seeds_is_retained() {
         let mut seeds = vec![at(1000)];
         for first in 1..20 {
-            if let Some(fresh) = fresh(&seeds, &view(&[first, first + 1])) {
-                seeds = fresh;
+            if let Some(updated) = updated_seeds(&seeds, &view(&[first, first + 1])) {
+                seeds = updated;
             }
             assert!(seeds.contains(&at(first)) && seeds.contains(&at(first + 1)));
-            assert!(seeds.contains(&at(1000)) && seeds.len() <= 2 + OTHERS_MAX, "{seeds:?}");
+            assert!(
+                seeds.contains(&at(1000)) && seeds.len() <= 2 + MAX_NON_MEMBER_SEEDS,
+                "{seeds:?}"
+            );
         }
     }
 
-    /// Read-only says that somebody wants it so. A profile that was exchanged for another cluster's is not ours to write.
     #[tokio::test]
-    async fn whose_profile_is_left_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, seeds) = written(folder.path(), "[\"127.0.0.1:1\"]");
+    async fn read_only_or_other_cluster_profile_is_not_modified() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, seeds) = write_profile(dir.path(), "[\"127.0.0.1:1\"]");
         let before = fs::read_to_string(&path).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o444)).unwrap();
-        seeds.follow(view(&[2])).await;
+        seeds.update(view(&[2])).await;
         assert_eq!(fs::read_to_string(&path).unwrap(), before);
 
-        let folder = tempfile::tempdir().unwrap();
-        let (path, seeds) = written(folder.path(), "[\"127.0.0.1:1\"]");
+        let dir = tempfile::tempdir().unwrap();
+        let (path, seeds) = write_profile(dir.path(), "[\"127.0.0.1:1\"]");
         let exchanged = before.replace(&CLUSTER.to_string(), &ClusterId([8; 16]).to_string());
         fs::write(&path, &exchanged).unwrap();
-        seeds.follow(view(&[2])).await;
+        seeds.update(view(&[2])).await;
         assert_eq!(fs::read_to_string(&path).unwrap(), exchanged);
     }
 }

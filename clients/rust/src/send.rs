@@ -1,111 +1,120 @@
-//! To whom a request is sent, and to whom next.
+//! Coordinator selection and failover.
 //!
-//! Two owners that are connected are drawn at random, and the one with less to do for us is asked ([`crate::in_flight`]); if it
-//! certainly has not seen the request, the next one gets it. What may have been seen is repeated elsewhere only if that is safe, a
-//! read or a write that was not applied, and within a budget ([`crate::retries`]). If the cluster refuses most of what we ask
-//! for, we ask for less ([`crate::throttle`]).
+//! The client picks two connected owners at random and sends the request to the less loaded one
+//! ([`crate::in_flight`]). If that node definitely did not receive the request, the next one is
+//! tried. A request that may have been received is retried only if that is safe (a read, or a write
+//! that was not applied) and within a budget ([`crate::retries`]). If the cluster rejects most
+//! requests, the client sends fewer ([`crate::throttle`]).
 
 use std::time::Duration;
 
 use atoll_antientropy::Kind;
 use atoll_ring::{Epoch, NodeId, Token};
-use atoll_transport::{CallError, tls::DIAL_LIMIT};
-use atoll_wire::{Effect, Envelope, ErrorCode, FrameError, Lane, Reply, Request, Role};
+use atoll_transport::{CallError, tls::DIAL_TIMEOUT};
+use atoll_wire::{Channel, Envelope, ErrorCode, FrameError, Reply, Request, Role, WriteEffect};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::{Client, Options, RequestError, buckets::Bucket};
+use crate::{Client, Options, RequestError, buckets::ResolvedBucket};
 
-/// An answer, and how it came.
-pub(crate) struct Answered {
+/// A reply and its metadata.
+pub(crate) struct NodeResponse {
     pub node: NodeId,
-    /// Of that node's view.
+    /// The epoch of the responding node's view.
     pub epoch: Epoch,
     pub reply: Reply,
-    /// From the question to the answer.
-    pub took: Duration,
+    /// The round-trip time.
+    pub latency: Duration,
 }
 
 impl Client {
-    /// Asks about the cluster.
+    /// Sends a request that does not concern a specific bucket.
     pub(crate) async fn send(
         &self,
         key: &Bytes,
         request: &Request,
         options: &Options,
     ) -> Result<(NodeId, Reply), RequestError> {
-        let about = Bucket::default_bucket(self.view().bucket_n());
-        self.send_about(&about, key, request, options).await
+        let bucket = ResolvedBucket::default_bucket(self.view().bucket_n());
+        self.send_in_bucket(&bucket, key, request, options).await
     }
 
-    pub(crate) async fn send_about(
+    pub(crate) async fn send_in_bucket(
         &self,
-        bucket: &Bucket,
+        bucket: &ResolvedBucket,
         key: &Bytes,
         request: &Request,
         options: &Options,
     ) -> Result<(NodeId, Reply), RequestError> {
-        let answered = self.send_and_see(bucket, key, request, options).await?;
-        Ok((answered.node, answered.reply))
+        let response = self.send_with_metadata(bucket, key, request, options).await?;
+        Ok((response.node, response.reply))
     }
 
-    /// The same, and more about the answer.
+    /// Like `send_in_bucket`, but also returns the reply's metadata.
     ///
-    /// A client that has just begun knows the first node that answered, and the others a moment later. If that one cannot do
-    /// it and others may, they are waited for.
-    pub(crate) async fn send_and_see(
+    /// A new client connects to one node first and to the others shortly afterwards. If the first
+    /// node cannot serve the request and others might, the client waits for those connections.
+    pub(crate) async fn send_with_metadata(
         &self,
-        bucket: &Bucket,
+        bucket: &ResolvedBucket,
         key: &Bytes,
         request: &Request,
         options: &Options,
-    ) -> Result<Answered, RequestError> {
-        let (lane, _) = manner(request);
-        if lane == Lane::Request && !options.insist && !self.throttle.may_send(&mut rand::rng()) {
-            return Err(RequestError::HeldBack);
+    ) -> Result<NodeResponse, RequestError> {
+        let (channel, _) = channel_and_retry_policy(request);
+        if channel == Channel::Request
+            && !options.bypass_throttle
+            && !self.throttle.may_send(&mut rand::rng())
+        {
+            return Err(RequestError::Throttled);
         }
-        let began = Instant::now();
-        let mut asked = Vec::new();
-        let answer = self.send_to_those_up(bucket, key, request, options, &mut asked).await;
-        let others_may = matches!(&answer, Err(RequestError::Failed(failure))
-            if failure.effect == Effect::NotApplied && only_there(failure.code) && !is_ended(request));
-        if !others_may || options.via.is_some() {
+        let started_at = Instant::now();
+        let mut contacted = Vec::new();
+        let answer = self.send_to_connected(bucket, key, request, options, &mut contacted).await;
+        let others_may_succeed = matches!(&answer, Err(RequestError::Failed(failure))
+            if failure.effect == WriteEffect::NotApplied && is_node_specific(failure.code) && !is_rejection_final(request));
+        if !others_may_succeed || options.via.is_some() {
             return answer;
         }
-        let mut late: Vec<NodeId> = self.view().members().iter().map(|member| member.id).collect();
-        late.retain(|node| !asked.contains(node));
-        let came = tokio::time::timeout(CONNECT_PATIENCE, self.peers.first_up(&late)).await;
-        if came.is_ok_and(|came| !came.is_empty()) && self.retries.take() {
-            let all = u64::from(options.timeout_ms(&bucket.definition().properties));
-            let left = Duration::from_millis(all).saturating_sub(began.elapsed());
-            if left.is_zero() {
-                return answer; // nobody could do it in no time, and the refusal says more
+        let mut untried: Vec<NodeId> =
+            self.view().members().iter().map(|member| member.id).collect();
+        untried.retain(|node| !contacted.contains(node));
+        let connected =
+            tokio::time::timeout(MIN_CONNECT_TIMEOUT, self.peers.first_up(&untried)).await;
+        if connected.is_ok_and(|connected| !connected.is_empty()) && self.retries.try_withdraw() {
+            let timeout_ms = u64::from(options.timeout_ms(&bucket.definition().properties));
+            let remaining = Duration::from_millis(timeout_ms).saturating_sub(started_at.elapsed());
+            if remaining.is_zero() {
+                // No time is left, and the rejection is more informative than a timeout.
+                return answer;
             }
-            let options = Options { timeout: Some(left), ..options.clone() };
-            match self.send_to_those_up(bucket, key, request, &options, &mut asked).await {
-                Err(RequestError::Unreachable { .. }) => {} // the refusal says more
-                again => return again,
+            let options = Options { timeout: Some(remaining), ..options.clone() };
+            match self.send_to_connected(bucket, key, request, &options, &mut contacted).await {
+                Err(RequestError::Unreachable { .. }) => {} // The rejection is more informative.
+                retried => return retried,
             }
         }
         answer
     }
 
-    /// Asks one after the other of those that are connected, but nobody of `asked`, to which it adds them.
-    async fn send_to_those_up(
+    /// Tries the connected nodes in order, skipping those in `contacted` and adding the ones that
+    /// it tries.
+    async fn send_to_connected(
         &self,
-        bucket: &Bucket,
+        bucket: &ResolvedBucket,
         key: &Bytes,
         request: &Request,
         options: &Options,
-        asked: &mut Vec<NodeId>,
-    ) -> Result<Answered, RequestError> {
+        contacted: &mut Vec<NodeId>,
+    ) -> Result<NodeResponse, RequestError> {
         let timeout_ms = options.timeout_ms(&bucket.definition().properties);
         let mut deadline = Instant::now() + Duration::from_millis(u64::from(timeout_ms));
-        let (lane, repeatable) = manner(request);
-        let role = match (self.speaks_for, Role::Client.may_ask(request)) {
+        let (channel, repeatable) = channel_and_retry_policy(request);
+        let role = match (self.node_identity, Role::Client.may_send_request(request)) {
             (Some(_), _) => Role::Node,
             (None, true) => Role::Client,
-            (None, false) => Role::Operator, // if our certificate does not say so, the answer will
+            // If the certificate lacks this role, the node rejects the request.
+            (None, false) => Role::Operator,
         };
         let operation = options.operation.unwrap_or_else(rand::random);
         let view = self.view();
@@ -116,17 +125,17 @@ impl Client {
             let members = members.collect::<Vec<_>>().join(", ");
             return Err(RequestError::NoSuchNode { node: node.to_string(), members });
         }
-        self.retries.begin();
+        self.retries.deposit();
         let mut tried = Vec::new();
         let mut refused = None;
         let mut candidates =
             self.candidates(bucket, key, request, options, &mut deadline, &mut tried).await;
-        candidates.retain(|node| !asked.contains(node));
+        candidates.retain(|node| !contacted.contains(node));
         for (index, node) in candidates.iter().copied().enumerate() {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let envelope = Envelope {
                 epoch: view.epoch(),
-                left_ms: u32::try_from(left.as_millis()).unwrap_or(timeout_ms).max(1),
+                remaining_ms: u32::try_from(remaining.as_millis()).unwrap_or(timeout_ms).max(1),
                 operation,
                 bucket: bucket.id,
                 trace: options.trace,
@@ -139,24 +148,26 @@ impl Client {
                     continue;
                 }
             };
-            asked.push(node);
-            let sent = (lane != Lane::Bulk).then(|| self.in_flight.send(node));
-            let since = Instant::now();
-            let call = link.call(lane, &envelope, request);
+            contacted.push(node);
+            let sent = (channel != Channel::Bulk).then(|| self.in_flight.send(node));
+            let sent_at = Instant::now();
+            let call = link.call(channel, &envelope, request);
             tokio::pin!(call);
-            let last = index + 1 == candidates.len();
-            // a silent coordinator of a read may not use up the time of the next one
-            let may_repeat = repeatable && !last && self.retries.any();
-            let patience = if may_repeat { left / 2 } else { left + GRACE };
-            let mut answer = tokio::time::timeout(patience, &mut call).await;
-            if answer.is_err() && may_repeat {
+            let is_last = index + 1 == candidates.len();
+            // An unresponsive coordinator of a read must not use up the time for the next one.
+            let may_retry = repeatable && !is_last && self.retries.has_retry();
+            let attempt_timeout = if may_retry { remaining / 2 } else { remaining + REPLY_GRACE };
+            let mut answer = tokio::time::timeout(attempt_timeout, &mut call).await;
+            if answer.is_err() && may_retry {
                 self.suspect(node);
-                if self.retries.take() {
+                if self.retries.try_withdraw() {
                     tried.push((node.to_string(), "no answer".into()));
                     continue;
                 }
-                // others were silent too, and what was saved up is spent: it may still answer
-                answer = tokio::time::timeout(left - patience + GRACE, &mut call).await;
+                // Other nodes timed out too and the retry budget is exhausted, so keep waiting for
+                // this one.
+                answer = tokio::time::timeout(remaining - attempt_timeout + REPLY_GRACE, &mut call)
+                    .await;
             }
             if let (Ok(Ok(_)), Some(sent)) = (&answer, sent) {
                 sent.answered();
@@ -167,38 +178,48 @@ impl Client {
                     return Err(RequestError::TimedOut { node: node.to_string(), ms: timeout_ms });
                 }
                 Ok(Ok((epoch, reply))) => {
-                    let took = since.elapsed();
+                    let latency = sent_at.elapsed();
                     self.catch_up(&link, epoch).await;
-                    let taken_on = !is_overloaded(&reply);
-                    if lane == Lane::Request {
-                        self.throttle.answered(taken_on);
+                    let accepted = !is_overloaded(&reply);
+                    if channel == Channel::Request {
+                        self.throttle.record_reply(accepted);
                     }
                     let failure = match reply {
                         Reply::Failed(failure) => failure,
-                        reply => return Ok(Answered { node, epoch, reply, took }),
+                        reply => return Ok(NodeResponse { node, epoch, reply, latency }),
                     };
-                    if refuses_all(failure.code) {
-                        self.suspect(node); // it refuses at once, so it would always have the least to do
+                    if affects_all_requests(failure.code) {
+                        // It rejects requests immediately, so it would always appear least loaded.
+                        self.suspect(node);
                     }
                     let wait = Duration::from_millis(u64::from(failure.retry_after_ms));
-                    if !taken_on {
-                        self.in_flight.refused(node, wait);
+                    if !accepted {
+                        self.in_flight.mark_overloaded(node, wait);
                     }
-                    let is_undone = failure.effect == Effect::NotApplied && !is_ended(request);
-                    let safe = repeatable || is_undone;
-                    if last || !safe || !only_there(failure.code) || !self.retries.take() {
+                    let is_unapplied =
+                        failure.effect == WriteEffect::NotApplied && !is_rejection_final(request);
+                    let safe = repeatable || is_unapplied;
+                    if is_last
+                        || !safe
+                        || !is_node_specific(failure.code)
+                        || !self.retries.try_withdraw()
+                    {
                         return Err(RequestError::Failed(failure));
                     }
                     tokio::time::sleep_until(deadline.min(Instant::now() + wait)).await;
                     refused = Some(RequestError::Failed(failure));
                 }
-                // no other node would take it either
+                // No other node would accept it either.
                 Ok(Err(CallError::Unsendable(FrameError::TooLong { length, cap }))) => {
-                    let why =
-                        format!("a request has at most {cap} bytes, this one {length}; split it");
-                    return Err(RequestError::Limit(why));
+                    let reason = format!(
+                        "the request has {length} bytes, but at most {cap} are allowed; \
+                                 split it into smaller requests"
+                    );
+                    return Err(RequestError::Limit(reason));
                 }
-                Ok(Err(error)) if error.not_sent() || (repeatable && self.retries.take()) => {
+                Ok(Err(error))
+                    if error.not_sent() || (repeatable && self.retries.try_withdraw()) =>
+                {
                     tried.push((node.to_string(), error.to_string()));
                 }
                 Ok(Err(error)) => {
@@ -213,16 +234,18 @@ impl Client {
         Err(refused.unwrap_or(RequestError::Unreachable { tried }))
     }
 
-    /// Whether any node is connected. A client that has just begun has dialled all of them and heard of none.
-    fn has_begun(&self) -> bool {
+    /// Returns true if any node is connected. A new client has dialed all nodes but has no
+    /// connections yet.
+    fn has_any_connection(&self) -> bool {
         let members: Vec<NodeId> = self.view().members().iter().map(|member| member.id).collect();
         !self.peers.up(&members).is_empty()
     }
 
-    /// Who may coordinate: the one that was named; else the key's owners as they are drawn, or in their order, then everybody else.
+    /// Returns the possible coordinators in order: the node named in `options`, or else the key's
+    /// owners (ordered by load or by preference) followed by all other nodes.
     async fn candidates(
         &self,
-        bucket: &Bucket,
+        bucket: &ResolvedBucket,
         key: &Bytes,
         request: &Request,
         options: &Options,
@@ -233,7 +256,7 @@ impl Client {
         let (mut first, mut rest) = match options.via {
             Some(node) => (vec![node], Vec::new()),
             None => {
-                let owners = view.owners(view.partition(Token::of(&bucket.id.0, key)));
+                let owners = view.owners(view.partition(Token::for_key(&bucket.id.0, key)));
                 let owners = owners.first(bucket.definition().n).all();
                 let others = view.members().iter().map(|member| member.id);
                 let others = others.filter(|node| !owners.contains(node)).collect();
@@ -243,22 +266,26 @@ impl Client {
         let all: Vec<NodeId> = first.iter().chain(&rest).copied().collect();
         if self.peers.up(&first).is_empty() {
             let now = Instant::now();
-            let left = *deadline - now;
-            let has_begun = self.has_begun();
-            // who is known to be away is not waited for; of the others all may have a crowd before their doors
-            let patience = match has_begun || options.via.is_some() {
-                true => CONNECT_PATIENCE,
-                false => DIAL_LIMIT + GRACE, // by then each has let us in, has failed, or is busy
+            let remaining = *deadline - now;
+            let is_connected = self.has_any_connection();
+            // Do not wait for nodes that are known to be down. For a new client, all nodes may be
+            // busy with other handshakes.
+            let connect_timeout = match is_connected || options.via.is_some() {
+                true => MIN_CONNECT_TIMEOUT,
+                // By then each node has accepted, failed or reported that it is busy.
+                false => DIAL_TIMEOUT + REPLY_GRACE,
             };
-            let wait = now + left.max(patience);
-            // others can hand it on; they must not be left without time for that
-            let first_alone = if rest.is_empty() { wait } else { now + left / 4 };
-            let _ = tokio::time::timeout_at(first_alone, self.peers.first_up(&first)).await;
+            let connect_deadline = now + remaining.max(connect_timeout);
+            // Other nodes can forward the request, so leave them time for that.
+            let owner_deadline =
+                if rest.is_empty() { connect_deadline } else { now + remaining / 4 };
+            let _ = tokio::time::timeout_at(owner_deadline, self.peers.first_up(&first)).await;
             if self.peers.up(&first).is_empty() {
-                let _ = tokio::time::timeout_at(wait, self.peers.first_up(&all)).await;
+                let _ = tokio::time::timeout_at(connect_deadline, self.peers.first_up(&all)).await;
             }
-            if !has_begun {
-                *deadline = Instant::now() + left; // the way to the first node is no part of the request
+            if !is_connected {
+                // The initial connection does not count against the request's timeout.
+                *deadline = Instant::now() + remaining;
             }
         }
         first = self.peers.up(&first);
@@ -268,30 +295,34 @@ impl Client {
                 tried.push((node.to_string(), error.to_string()));
             }
         }
-        // a strong key is changed by the first of its owners that can: any other one would only hand it on
-        let changes =
+        // A strong key is written by its first available owner; any other node would only forward
+        // the request.
+        let is_write =
             matches!(request, Request::Write(_) | Request::StrongWrite(_) | Request::Transact(_));
-        let has_home = bucket.definition().kind == Kind::Strong && changes;
-        // increments that one node coordinates return different sums
-        let returns = matches!(request, Request::Write(write) if write.returning);
-        if !has_home && !returns {
-            self.in_flight.draw(&mut first, &mut rand::rng());
+        let has_proposer = bucket.definition().kind == Kind::Strong && is_write;
+        // Increments that share a coordinator return distinct sums.
+        let is_returning = matches!(request, Request::Write(write) if write.returning);
+        if !has_proposer && !is_returning {
+            self.in_flight.order_by_load(&mut first, &mut rand::rng());
         }
-        self.in_flight.draw(&mut rest, &mut rand::rng());
+        self.in_flight.order_by_load(&mut rest, &mut rand::rng());
         first.append(&mut rest);
-        first.sort_by_key(|node| self.is_suspect(*node)); // stable; a suspect comes last even if it is an owner
+        // The sort is stable. A suspect node comes last even if it is an owner.
+        first.sort_by_key(|node| self.is_suspect(*node));
         first
     }
 }
 
-/// On which lane a request travels, and whether it may be repeated though it may have been carried out.
-fn manner(request: &Request) -> (Lane, bool) {
+/// Returns the channel for a request, and whether it may be retried even if it may have been
+/// executed.
+fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
     match request {
-        // a node that waits for something newer is silent for long: that is no reason to ask another, and holds up nobody else
-        Request::Get(get) if get.newer_than.is_some() => (Lane::Bulk, false),
-        Request::Get(_) | Request::List(_) | Request::Explain(_) => (Lane::Request, true),
+        // A watch may wait for a long time. That must neither trigger a retry nor block other
+        // requests.
+        Request::Get(get) if get.newer_than.is_some() => (Channel::Bulk, false),
+        Request::Get(_) | Request::List(_) | Request::Explain(_) => (Channel::Request, true),
         Request::Write(_) | Request::StrongWrite(_) | Request::Many(_) | Request::Transact(_) => {
-            (Lane::Request, false)
+            (Channel::Request, false)
         }
         Request::Hello(_)
         | Request::Ping(_)
@@ -309,21 +340,22 @@ fn manner(request: &Request) -> (Lane, bool) {
         | Request::Compare(_)
         | Request::Entries(_)
         | Request::Moves(_)
-        | Request::Legs(_)
+        | Request::HopLatencies(_)
         | Request::BucketChange(_)
         | Request::Buckets(_)
         | Request::Copy(_)
         | Request::Covered(_)
         | Request::Collect(_)
-        | Request::Remains(_)
+        | Request::Residual(_)
         | Request::Batch(_)
-        | Request::Scan(_) => (Lane::Control, true),
-        Request::Propose(_) | Request::Raft(_) => (Lane::Control, false),
+        | Request::Scan(_) => (Channel::Control, true),
+        Request::Propose(_) | Request::Raft(_) => (Channel::Control, false),
     }
 }
 
-/// Whether nothing can come of it any more once it was refused: a transaction that was given up stays so, and its client begins another one.
-fn is_ended(request: &Request) -> bool {
+/// Returns true if a rejection of this request is final. An aborted transaction stays aborted, and
+/// the client must start a new one.
+fn is_rejection_final(request: &Request) -> bool {
     matches!(request, Request::Transact(_))
 }
 
@@ -331,29 +363,30 @@ fn is_overloaded(reply: &Reply) -> bool {
     matches!(reply, Reply::Failed(failure) if failure.code == ErrorCode::Overloaded)
 }
 
-/// Whether the next request would most likely meet the same: the node does not serve, or the others are out of its reach.
-fn refuses_all(code: ErrorCode) -> bool {
+/// Returns true if the next request would probably fail in the same way, because the node is not
+/// serving or cannot reach its peers.
+fn affects_all_requests(code: ErrorCode) -> bool {
     matches!(
         code,
-        ErrorCode::Rising
+        ErrorCode::Starting
             | ErrorCode::Stopping
             | ErrorCode::ReadQuorumNotMet
             | ErrorCode::WriteQuorumNotMet
     )
 }
 
-/// Whether a failure is one of the node that was asked, so that another may do better. A quorum that one node does not reach may
-/// be there for the next, if the links between the nodes are cut.
-pub(crate) fn only_there(code: ErrorCode) -> bool {
+/// Returns true if a failure is specific to the coordinator, so that another node may succeed.
+/// During a network partition, one node may reach a quorum that another cannot.
+pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
     match code {
         ErrorCode::NoOwnerReachable
         | ErrorCode::Overloaded
         | ErrorCode::StaleView
-        | ErrorCode::Rising
+        | ErrorCode::Starting
         | ErrorCode::Removed
         | ErrorCode::Corrupt
         | ErrorCode::ReadOnly
-        | ErrorCode::ClockOff
+        | ErrorCode::ClockSkew
         | ErrorCode::SessionNotSatisfied
         | ErrorCode::ReadQuorumNotMet
         | ErrorCode::WriteQuorumNotMet
@@ -375,8 +408,8 @@ pub(crate) fn only_there(code: ErrorCode) -> bool {
         | ErrorCode::TooManyElements
         | ErrorCode::TooManySessions
         | ErrorCode::CounterOverflow
-        | ErrorCode::KeepsItsValue
-        | ErrorCode::NothingThere
+        | ErrorCode::MaxCannotDecrease
+        | ErrorCode::NothingToDelete
         | ErrorCode::BadPage
         | ErrorCode::FaultsNotAllowed
         | ErrorCode::BadFaults
@@ -400,8 +433,9 @@ pub(crate) fn only_there(code: ErrorCode) -> bool {
     }
 }
 
-/// How much longer than the request's own time we wait for its coordinator to say how far it came.
-const GRACE: Duration = Duration::from_millis(250);
+/// The time past a request's timeout for which the client waits for the coordinator to report the
+/// outcome.
+const REPLY_GRACE: Duration = Duration::from_millis(250);
 
-/// How long a connection may take even if the request wants to be faster.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
+/// The minimum time allowed for connecting, even if the request's timeout is shorter.
+const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,22 +1,23 @@
-//! What one reader and writer has seen, key by key.
+//! Client sessions, which track the causal context of each key.
 //!
-//! At R = 1 and W = 1 two reads may be answered by two owners of which one is behind. In a session they cannot go back: with
-//! each request a session sends what it has seen of the key, and the coordinator asks further owners until the answer
-//! knows all of that, or says `session not satisfied`. So, for each key and at any R and W (the four guarantees of Terry and
-//! others, "Session guarantees for weakly consistent replicated data", 1994):
+//! At R = 1 and W = 1, two reads may be served by different owners, one of which is stale. A
+//! session prevents reads from going back in time. It sends its context for the key with each
+//! request, and the coordinator queries more owners until the result covers that context, or fails
+//! with `session not satisfied`. For each key and at any R and W, this provides the four guarantees
+//! of Terry et al., "Session guarantees for weakly consistent replicated data", 1994:
 //!
-//! | guarantee | because |
-//! |---|---|
-//! | read your writes | the event of each own write is part of what must be known |
-//! | monotonic reads | so is all that a read was answered with |
-//! | monotonic writes, writes follow reads | a write is coordinated by a copy that knows all of that, and brings it to the others |
+//! - Read your writes: the context includes the dot of each of the session's writes.
+//! - Monotonic reads: the context includes everything that earlier reads returned.
+//! - Monotonic writes and writes follow reads: a write is coordinated by a replica that covers the
+//!   context and propagates that state to the others.
 //!
-//! A session that lives in memory also makes increments repeatable. It sends its running total of each counter, so the same
-//! increment counts once however often it is sent, and one that ended `unknown` becomes certain with the next one of the
-//! session. In a file there are no totals, because files are copied and restored: [`counting`] says what that means.
+//! An in-memory session also makes increments idempotent. It sends its running total for each
+//! counter, so an increment counts once however often it is sent, and the session's next increment
+//! resolves one whose outcome was `unknown`. A file-backed session has no totals, because files can
+//! be copied and restored; see [`counting`].
 //!
-//! A session whose file went back in time, or is used in two places, is another reader. It has seen what its file says, no
-//! more, and nothing that it writes or counts is lost.
+//! If a session file is rolled back or used in two locations, it acts as a different session. Its
+//! guarantees cover only what the file contains, and none of its writes or increments are lost.
 //!
 //! ```no_run
 //! # async fn example(client: &atoll_client::Client) -> Result<(), atoll_client::RequestError> {
@@ -24,7 +25,7 @@
 //!
 //! let mut session = client.session();
 //! session.put(b"cart:7", "two apples", &Options::default()).await?;
-//! let read = session.get(b"cart:7", &Options::default()).await?; // sees it, whoever answers
+//! let read = session.get(b"cart:7", &Options::default()).await?; // sees the write on any node
 //! session.increment(b"visits", 1, &Options::default()).await?; // in a bucket of counters
 //! # Ok(())
 //! # }
@@ -36,143 +37,159 @@ pub(crate) mod file;
 use std::{collections::BTreeMap, path::Path};
 
 use atoll_antientropy::{ContextToken, Increment, Kind, Operation};
-use atoll_wire::{Effect, ErrorCode};
+use atoll_wire::{ErrorCode, WriteEffect};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use counting::{Totals, only_counts};
+use counting::{RunningTotals, is_increment_only};
 
 use crate::{
     Client, GetReply, Options, ReadReply, RequestError, SessionFile, SessionFileError, WriteReply,
 };
 
-/// Keys a session remembers. It cannot forget one of them and keep its promise, so past that it refuses to read or write
-/// others; a new session is cheap. Counting goes on. It adds up as many counters, and leaves further ones to their coordinators.
+/// The maximum number of keys that a session tracks. Evicting a key would break the session
+/// guarantees, so a full session rejects reads and writes of other keys; create a new session
+/// instead. Increments are still accepted. The session tracks running totals for the same number of
+/// counters and leaves any others to their coordinators.
 pub const SESSION_KEYS_MAX: usize = 10_000;
 
-/// One reader and writer. It does one thing after the other: that is what its promises are about.
+/// A sequence of reads and writes with session guarantees. The guarantees refer to the order of its
+/// operations, so it runs one at a time.
 pub struct Session<'a> {
     client: &'a Client,
     state: SessionState,
     file: Option<SessionFile>,
-    /// What it has counted; none if it lies in a file.
-    totals: Option<Totals>,
-    /// Whether it remembers what it has seen, or counts only.
-    remembers: bool,
+    /// The running totals of its counters, or `None` for a file-backed session.
+    totals: Option<RunningTotals>,
+    /// False if the session only makes increments idempotent and does not track contexts.
+    tracks_contexts: bool,
     unsaved: Option<SessionFileError>,
 }
 
-/// What a session is made of; a [`SessionFile`] holds it between two runs of a program.
+/// The persistent state of a session, which a [`SessionFile`] stores between runs of a program.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SessionState {
-    /// The cluster it belongs to.
+    /// The ID of the session's cluster.
     pub(crate) cluster: [u8; 16],
-    /// The token of what it has seen.
-    seen: BTreeMap<Name, Bytes>,
+    /// The context token of each key.
+    contexts: BTreeMap<SessionKey, Bytes>,
 }
 
-/// A bucket's id and a key in it.
-type Name = ([u8; 16], Bytes);
+/// A bucket ID and a key in that bucket.
+type SessionKey = ([u8; 16], Bytes);
 
 impl SessionState {
-    /// Has seen nothing.
+    /// Creates an empty session state.
     pub(crate) fn new(cluster: [u8; 16]) -> Self {
-        SessionState { cluster, seen: BTreeMap::new() }
+        SessionState { cluster, contexts: BTreeMap::new() }
     }
 
-    /// What a read or a change of this key must come after, as it travels. An increment of a key for which there is no room
-    /// comes after nothing: the session will not read that key, so it cannot miss it there.
-    fn seen_before(
+    /// Returns the encoded context that a read or change of this key must be ordered after. If the
+    /// session is full, an increment of an untracked key needs no context, because the session can
+    /// never read that key.
+    fn required_context(
         &self,
-        name: &Name,
+        session_key: &SessionKey,
         change: Option<&Operation>,
     ) -> Result<Option<Bytes>, RequestError> {
-        match self.has_room_for(name) {
-            true => Ok(Some(self.seen.get(name).cloned().unwrap_or_default())),
-            false if change.is_some_and(only_counts) => Ok(None),
+        match self.can_track(session_key) {
+            true => Ok(Some(self.contexts.get(session_key).cloned().unwrap_or_default())),
+            false if change.is_some_and(is_increment_only) => Ok(None),
             false => Err(RequestError::Session(format!(
-                "the session has seen {SESSION_KEYS_MAX} keys, as many as it can remember; begin a new one"
+                "the session has reached its limit of {SESSION_KEYS_MAX} keys; start a new \
+                     session"
             ))),
         }
     }
 
-    fn has_room_for(&self, name: &Name) -> bool {
-        self.seen.len() < SESSION_KEYS_MAX || self.seen.contains_key(name)
+    fn can_track(&self, session_key: &SessionKey) -> bool {
+        self.contexts.len() < SESSION_KEYS_MAX || self.contexts.contains_key(session_key)
     }
 }
 
 impl Client {
-    /// A new session, which lives as long as this value.
+    /// Creates an in-memory session, which ends when it is dropped.
     pub fn session(&self) -> Session<'_> {
         let state = SessionState::new(self.view().cluster().0);
-        let totals = Some(Totals::new());
-        Session { client: self, state, file: None, totals, remembers: true, unsaved: None }
+        let totals = Some(RunningTotals::new());
+        Session { client: self, state, file: None, totals, tracks_contexts: true, unsaved: None }
     }
 
-    /// The session in a file, or a new one that is kept there from now on. Nobody else uses the file meanwhile.
+    /// Opens the session stored in a file, or creates a new one that is saved there. The file is
+    /// locked while the session exists.
     ///
     /// # Errors
-    /// See [`SessionFileError`]: the file of another cluster, or no session at all; it is in use.
+    /// See [`SessionFileError`]: the file belongs to another cluster, is not a session file, or is
+    /// in use.
     pub fn session_in(&self, path: &Path) -> Result<Session<'_>, SessionFileError> {
         let (file, state) = SessionFile::open(path, self.view().cluster().0)?;
         let file = Some(file);
-        Ok(Session { client: self, state, file, totals: None, remembers: true, unsaved: None })
+        Ok(Session {
+            client: self,
+            state,
+            file,
+            totals: None,
+            tracks_contexts: true,
+            unsaved: None,
+        })
     }
 }
 
-/// For a session that somebody else remembers, key by key, such as whoever speaks to a server of ours. Who has seen nothing yet hands over an
-/// empty token.
+/// Session operations for callers that store the context of each key themselves, such as the
+/// clients of a gateway. Pass an empty token for the first request.
 impl Client {
-    /// Reads what there is under a key. The answer knows all that was seen, and its context is what was seen from now on.
+    /// Reads a key so that the result covers `session_context`. The reply's context is the new
+    /// session context.
     ///
     /// # Errors
-    /// See [`RequestError`]; `session not satisfied` says what is missing.
-    pub async fn read_having_seen(
+    /// See [`RequestError`]. A `session not satisfied` error describes what is missing.
+    pub async fn read_in_session(
         &self,
         key: &[u8],
-        seen: &ContextToken,
+        session_context: &ContextToken,
         options: &Options,
     ) -> Result<ReadReply, RequestError> {
-        self.read_after(key, Some(seen.as_bytes().clone()), options).await
+        self.read_after(key, Some(session_context.as_bytes().clone()), options).await
     }
 
-    /// Does what an operation says, after all that was seen; [`WriteReply::seen`] is what was seen from now on.
+    /// Applies an operation that is ordered after `session_context`.
+    /// [`WriteReply::session_context`] returns the new session context.
     ///
     /// # Errors
     /// See [`RequestError`].
-    pub async fn change_having_seen(
+    pub async fn change_in_session(
         &self,
         key: &[u8],
         operation: &Operation,
         context: Option<&ContextToken>,
-        seen: &ContextToken,
+        session_context: &ContextToken,
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
-        let seen = Some(seen.as_bytes().clone());
-        self.change_after(key, operation, context, seen, options).await
+        let session_context = Some(session_context.as_bytes().clone());
+        self.change_after(key, operation, context, session_context, options).await
     }
 }
 
 impl Session<'_> {
-    /// Counts, and remembers nothing of what it has seen.
+    /// Disables context tracking, so that the session only makes increments idempotent.
     #[must_use]
     pub fn for_counting(self) -> Self {
-        Session { remembers: false, ..self }
+        Session { tracks_contexts: false, ..self }
     }
 
-    /// Reads what there is under a key, of whatever kind it is.
+    /// Reads a key from a bucket of any kind.
     ///
     /// # Errors
-    /// See [`RequestError`]; `session not satisfied` says what is missing.
+    /// See [`RequestError`]. A `session not satisfied` error describes what is missing.
     pub async fn read(&mut self, key: &[u8], options: &Options) -> Result<ReadReply, RequestError> {
-        let name = self.name(key, options).await?;
-        let seen = match self.remembers {
-            true => self.state.seen_before(&name, None)?,
+        let session_key = self.resolve_key(key, options).await?;
+        let session_context = match self.tracks_contexts {
+            true => self.state.required_context(&session_key, None)?,
             false => None,
         };
-        let reply = self.client.read_after(key, seen, options).await?;
+        let reply = self.client.read_after(key, session_context, options).await?;
         if let Some(context) = &reply.context {
-            self.remember(name, context);
+            self.remember(session_key, context);
         }
         Ok(reply)
     }
@@ -180,12 +197,12 @@ impl Session<'_> {
     /// Reads all current values of a key whose values are plain bytes.
     ///
     /// # Errors
-    /// As [`Session::read`].
+    /// See [`Session::read`].
     pub async fn get(&mut self, key: &[u8], options: &Options) -> Result<GetReply, RequestError> {
         self.read(key, options).await?.into_values()
     }
 
-    /// Stores a value in place of everything that this session has seen of the key.
+    /// Writes a value that replaces all values of the key that this session has observed.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -200,12 +217,13 @@ impl Session<'_> {
         self.change(key, &put, context.as_ref(), options).await
     }
 
-    /// Adds to a counter, once.
+    /// Increments a counter exactly once.
     ///
     /// # Errors
-    /// See [`RequestError`]. If it ends `unknown`, do not repeat it. In a session in memory it has been asked twice then, and the
-    /// next increment makes it certain. In a file it stays unknown, unless it had a number ([`Options::operation`]): with the
-    /// same number it may be repeated.
+    /// See [`RequestError`]. Do not retry an increment whose outcome is `unknown`. An in-memory
+    /// session has already sent it twice, and its next increment resolves the outcome. In a
+    /// file-backed session the outcome stays unknown, unless the increment has an operation ID
+    /// ([`Options::operation`]), in which case it may be retried with the same ID.
     pub async fn increment(
         &mut self,
         key: &[u8],
@@ -216,21 +234,27 @@ impl Session<'_> {
         self.change(key, &once, None, options).await
     }
 
-    /// What this session has seen of a key, to be handed to a change that replaces it.
+    /// Returns this session's context for a key. Pass it to a change to replace the observed
+    /// values.
     ///
     /// # Errors
-    /// There is no such bucket.
+    /// The bucket does not exist.
     pub async fn context(
         &self,
         key: &[u8],
         options: &Options,
     ) -> Result<Option<ContextToken>, RequestError> {
-        let name = self.name(key, options).await?;
-        let seen = self.state.seen.get(&name).filter(|seen| !seen.is_empty());
-        Ok(seen.map(|seen| ContextToken::from(seen.clone())))
+        let session_key = self.resolve_key(key, options).await?;
+        let session_context = self
+            .state
+            .contexts
+            .get(&session_key)
+            .filter(|session_context| !session_context.is_empty());
+        Ok(session_context.map(|session_context| ContextToken::from(session_context.clone())))
     }
 
-    /// Does what an operation says, after all that this session has seen of the key. Increments become this session's.
+    /// Applies an operation that is ordered after everything this session has observed of the key.
+    /// Increments are added to the session's running totals.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -241,26 +265,26 @@ impl Session<'_> {
         context: Option<&ContextToken>,
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
-        let name = self.name(key, options).await?;
-        let seen = match self.remembers {
-            true => self.state.seen_before(&name, Some(operation))?,
+        let session_key = self.resolve_key(key, options).await?;
+        let session_context = match self.tracks_contexts {
+            true => self.state.required_context(&session_key, Some(operation))?,
             false => None,
         };
         let client = self.client;
         let is_strong = client.bucket(options).await?.definition().kind == Kind::Strong;
         let send = async |operation: &Operation| {
-            client.change_after(key, operation, context, seen.clone(), options).await
+            client.change_after(key, operation, context, session_context.clone(), options).await
         };
         let outcome = match &mut self.totals {
             Some(totals) if options.operation.is_none() && !is_strong => {
-                let (counted, added) = totals.add(&name, operation);
+                let (counted, added) = totals.add(&session_key, operation);
                 match send(&counted).await {
-                    Err(error) if !added.is_empty() && has_no_room(&error) => {
-                        totals.leave_to_coordinators(added);
-                        send(&totals.add(&name, operation).0).await
+                    Err(error) if !added.is_empty() && is_counter_full(&error) => {
+                        totals.delegate_to_coordinators(added);
+                        send(&totals.add(&session_key, operation).0).await
                     }
-                    Err(error) if error.effect() == Effect::NotApplied => {
-                        totals.take_back(&added);
+                    Err(error) if error.effect() == WriteEffect::NotApplied => {
+                        totals.roll_back(&added);
                         Err(error)
                     }
                     outcome => outcome,
@@ -269,64 +293,67 @@ impl Session<'_> {
             _ => send(operation).await,
         };
         if let Ok(reply) = &outcome {
-            self.remember(name, reply.seen());
+            self.remember(session_key, reply.session_context());
         }
         outcome
     }
 
-    /// Why its file is older than the session, if it could not be written. What was asked for was done all the same, and is
-    /// remembered as long as this value lives.
+    /// Returns the error if the session's file could not be written and is out of date. The request
+    /// itself still succeeded, and the session retains its context in memory.
     pub fn unsaved(&self) -> Option<&SessionFileError> {
         self.unsaved.as_ref()
     }
 
-    async fn name(&self, key: &[u8], options: &Options) -> Result<Name, RequestError> {
+    async fn resolve_key(&self, key: &[u8], options: &Options) -> Result<SessionKey, RequestError> {
         let bucket = self.client.bucket(options).await?;
         Ok((bucket.id.0, Bytes::copy_from_slice(key)))
     }
 
-    /// An answer is worth more than its memory: if the file cannot be written that is said by [`Session::unsaved`].
-    fn remember(&mut self, name: Name, context: &ContextToken) {
-        let has_room = self.state.has_room_for(&name);
-        if !self.remembers || !has_room || context.as_bytes().is_empty() {
+    /// Records a key's context. A failure to write the file does not fail the request, and is
+    /// reported by [`Session::unsaved`].
+    fn remember(&mut self, session_key: SessionKey, context: &ContextToken) {
+        let can_track = self.state.can_track(&session_key);
+        if !self.tracks_contexts || !can_track || context.as_bytes().is_empty() {
             return;
         }
-        self.state.seen.insert(name, context.as_bytes().clone());
+        self.state.contexts.insert(session_key, context.as_bytes().clone());
         if let Some(file) = &self.file {
             self.unsaved = file.save(&self.state).err();
         }
     }
 }
 
-/// Whether a counter refuses another session. It has counted nothing then.
-fn has_no_room(error: &RequestError) -> bool {
+/// Returns true if a counter rejected the increment because it tracks too many sessions. Nothing
+/// was applied.
+fn is_counter_full(error: &RequestError) -> bool {
     matches!(error, RequestError::Failed(failure)
-        if failure.code == ErrorCode::TooManySessions && failure.effect == Effect::NotApplied)
+        if failure.code == ErrorCode::TooManySessions && failure.effect == WriteEffect::NotApplied)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A session that has seen 10,000 keys refuses to read another one, and counts on it all the same.
     #[test]
-    fn counting_goes_on_in_a_session_that_is_full() {
+    fn full_session_rejects_new_keys_but_allows_increments() {
         let name = |key: usize| ([7; 16], Bytes::from(key.to_string()));
         let mut state = SessionState::new([1; 16]);
         for key in 0..SESSION_KEYS_MAX {
-            state.seen.insert(name(key), "token".into());
+            state.contexts.insert(name(key), "token".into());
         }
         let (known, new) = (name(5), name(SESSION_KEYS_MAX));
         let increment = Operation::Increment(Increment::Once(1));
         for change in [None, Some(&Operation::Enable), Some(&increment)] {
-            let seen = state.seen_before(&known, change).expect("it is remembered");
-            assert_eq!(seen, Some("token".into()));
+            let context = state.required_context(&known, change).expect("the key is tracked");
+            assert_eq!(context, Some("token".into()));
         }
-        assert_eq!(state.seen_before(&new, Some(&increment)).expect("it counts"), None);
+        assert_eq!(
+            state.required_context(&new, Some(&increment)).expect("increments are allowed"),
+            None
+        );
         for change in [None, Some(&Operation::Enable)] {
-            let refused =
-                state.seen_before(&new, change).expect_err("it could not keep its promise");
-            assert!(refused.to_string().contains("begin a new one"), "{refused}");
+            let refused = state.required_context(&new, change).expect_err("the session is full");
+            assert!(refused.to_string().contains("start a new session"), "{refused}");
         }
     }
 }

@@ -1,46 +1,49 @@
-//! Changes of strong keys, which count once however often they are sent.
+//! Writes to strong keys, which take effect at most once however often they are sent.
 //!
-//! So whoever has no answer asks again, under the same number, until it is known what came of it or time is over. What was sent before may have been
-//! done: a later refusal says nothing of that, and the request says itself that it was tried.
+//! After a lost reply, the client retries with the same operation ID until the outcome is known or
+//! the timeout expires. An earlier attempt may have been applied even if a later one is rejected,
+//! so each retry is marked as already tried.
 
 use std::time::Duration;
 
 use atoll_antientropy::{Kind, Operation};
-use atoll_wire::{Effect, ErrorCode, Failure, Reply, StrongWrite, Write};
+use atoll_wire::{ErrorCode, Failure, Reply, StrongWrite, WriteEffect, WriteRequest};
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
-    Client, Condition, ContextToken, Options, ReadReply, RequestError, WriteReply,
-    request::{nonsense, written},
+    ChangeCondition, Client, ContextToken, Options, ReadReply, RequestError, WriteReply,
+    request::{invalid_reply, write_reply},
 };
 
-pub(crate) const NO_TOKENS: &str = "the token of a lock needs a strong bucket (`atoll bucket create NAME --kind strong`): elsewhere no key remembers \
-                                    the greatest one";
+pub(crate) const NO_TOKENS: &str = "fencing tokens require a strong bucket (`atoll bucket create NAME --kind strong`); \
+         keys in other buckets do not record the highest token";
 
-/// The pause before a request is sent again, the first time.
-const PAUSE: Duration = Duration::from_millis(5);
+/// The initial delay before a retry.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 
 impl Client {
-    /// Stores a value if the one that is there is of this revision; 0: if there never was one. Of a strong bucket.
+    /// Writes a value to a strong key if its current revision is `revision`. Revision 0 means that
+    /// the key has never had a value.
     ///
-    /// The revision that is there comes with each read and each change, in [`Receipt::agreed`](crate::Receipt::agreed). If it is another one, the error says which
-    /// ([`RequestError::revision`]).
+    /// Every read and write returns the current revision in
+    /// [`Receipt::consensus`](crate::Receipt::consensus). On a mismatch, [`RequestError::revision`]
+    /// returns the actual revision.
     ///
     /// ```no_run
     /// # async fn example(client: atoll_client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use atoll_client::Options;
     ///
-    /// let options = Options { bucket: Some("seats".into()), ..Options::default() };
-    /// let seat = client.read(b"12A", &options).await?;
-    /// let revision = seat.receipt.agreed.map_or(0, |agreed| agreed.revision);
+    /// let options = Options { bucket: Some("tickets".into()), ..Options::default() };
+    /// let ticket = client.read(b"12A", &options).await?;
+    /// let revision = ticket.receipt.extract_agreement.map_or(0, |extract_agreement| extract_agreement.revision);
     /// client.compare_and_set(b"12A", revision, "ann", &options).await?;
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// See [`RequestError`]; `condition not met` if there is another revision.
+    /// See [`RequestError`]. Fails with `condition not met` if the revision differs.
     pub async fn compare_and_set(
         &self,
         key: &[u8],
@@ -49,15 +52,16 @@ impl Client {
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
         let put = Operation::Put { value: value.into(), expires_ms: None };
-        let options = Options { only_if: Condition::Revision(revision), ..options.clone() };
+        let options = Options { only_if: ChangeCondition::Revision(revision), ..options.clone() };
         self.change(key, &put, None, &options).await
     }
 
-    /// Shows a key the token of a lock ([`Options::token`]), and reads it. From then on nobody with an older token changes the key, so what was read
-    /// stays until whoever holds the lock changes it, or loses it.
+    /// Presents a lock's fencing token ([`Options::token`]) to a key, then reads the key. From then
+    /// on the key rejects older tokens, so the value stays current until the lock's holder changes
+    /// it or loses the lock.
     ///
     /// # Errors
-    /// See [`RequestError`]; `token too old` if the key has seen a greater one.
+    /// See [`RequestError`]. Fails with `token too old` if the key has seen a greater token.
     pub async fn read_under_lock(
         &self,
         key: &[u8],
@@ -67,105 +71,116 @@ impl Client {
             return Err(RequestError::Limit(NO_TOKENS.into()));
         }
         let (quorum, key) = (options.quorum, Bytes::copy_from_slice(key));
-        let write =
-            Write { operation: Bytes::new(), ..Write::put(key.clone(), quorum, Bytes::new()) };
-        self.agree(&key, 0, write, options).await?;
+        let write = WriteRequest {
+            operation: Bytes::new(),
+            ..WriteRequest::put(key.clone(), quorum, Bytes::new())
+        };
+        self.write_strong(&key, 0, write, options).await?;
         self.read(&key, options).await
     }
 
-    /// Whether the bucket of these options is strong.
+    /// Returns true if the bucket named in `options` is strong.
     ///
     /// # Errors
-    /// Its name leads to no bucket.
+    /// The bucket does not exist.
     pub async fn is_strong(&self, options: &Options) -> Result<bool, RequestError> {
         Ok(self.bucket(options).await?.definition().kind == Kind::Strong)
     }
 
-    /// Changes a strong key. The write has a context from before the first attempt, or none.
-    pub(crate) async fn agree(
+    /// Writes a strong key, retrying until the outcome is known. The write's context, if any, must
+    /// predate the first attempt.
+    pub(crate) async fn write_strong(
         &self,
         key: &Bytes,
         value_bytes: usize,
-        write: Write,
+        write: WriteRequest,
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
         let properties = self.bucket(options).await?.definition().properties;
         let deadline =
             Instant::now() + Duration::from_millis(options.timeout_ms(&properties).into());
-        // who brings a number may have sent it before: what we have heard since says nothing of that
+        // A caller that supplies an operation ID may have sent it before, so contexts received
+        // since then must not be used.
         let tried = options.operation.is_some();
         let context = match write.context.is_empty() && !tried {
-            true => self.heard(),
+            true => self.strong_context(),
             false => write.context.clone(),
         };
-        let mut write = Write { context, tried, ..write };
-        let mut number = options.operation.unwrap_or_else(rand::random);
-        let mut pause = PAUSE;
-        let request =
-            |write: Write| StrongWrite { token: options.token, ..write.into() }.into_request();
+        let mut write = WriteRequest { context, is_retry: tried, ..write };
+        let mut operation_id = options.operation.unwrap_or_else(rand::random);
+        let mut backoff = INITIAL_BACKOFF;
+        let request = |write: WriteRequest| {
+            StrongWrite { token: options.token, ..write.into() }.into_request()
+        };
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let options = Options {
-                operation: Some(number),
-                timeout: Some(left.max(Duration::from_millis(1))),
+                operation: Some(operation_id),
+                timeout: Some(remaining.max(Duration::from_millis(1))),
                 ..options.clone()
             };
-            let error = match self.ask(key, value_bytes, |_| request(write.clone()), &options).await
+            let error = match self
+                .send_for_key(key, value_bytes, |_| request(write.clone()), &options)
+                .await
             {
                 Ok((_, Reply::Written(stored))) => {
-                    self.hear(&stored.context);
-                    return Ok(written(stored));
+                    self.observe_strong_context(&stored.context);
+                    return Ok(write_reply(stored));
                 }
-                Ok((node, _)) => return Err(nonsense(node, "no write")),
+                Ok((node, _)) => return Err(invalid_reply(node, "expected the result of a write")),
                 Err(error) => error,
             };
-            let is_forgotten = is(&error, ErrorCode::OutcomeForgotten);
-            let is_over = Instant::now() + pause >= deadline;
+            let is_forgotten = has_code(&error, ErrorCode::OutcomeForgotten);
+            let is_out_of_time = Instant::now() + backoff >= deadline;
             match error.effect() {
-                // nothing was done, because we know too little of what has happened since: once more, with that
-                Effect::NotApplied if is_forgotten && !is_over => {
+                // The write was not applied because its context is too old. Refresh the context and
+                // retry.
+                WriteEffect::NotApplied if is_forgotten && !is_out_of_time => {
                     self.read(key, &options).await?;
-                    (write.context, number) = (self.heard(), rand::random());
+                    (write.context, operation_id) = (self.strong_context(), rand::random());
                     continue;
                 }
-                Effect::NotApplied if write.tried => return Err(unsure(error)),
-                Effect::NotApplied => return Err(error),
-                Effect::Applied(_) | Effect::Unknown if is_over || is_forgotten => {
+                WriteEffect::NotApplied if write.is_retry => return Err(into_indeterminate(error)),
+                WriteEffect::NotApplied => return Err(error),
+                WriteEffect::Applied(_) | WriteEffect::Unknown
+                    if is_out_of_time || is_forgotten =>
+                {
                     return Err(error);
                 }
-                Effect::Applied(_) | Effect::Unknown => write.tried = true,
+                WriteEffect::Applied(_) | WriteEffect::Unknown => write.is_retry = true,
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(backoff).await;
+            backoff *= 2;
         }
     }
 }
 
-/// How far strong keys had come when a node gave out this context.
+/// Returns the step that strong keys had reached when a node issued this context.
 pub(crate) fn step_of(context: &Bytes) -> Option<u64> {
     let context = ContextToken::from(context.clone()).peek().ok()?;
-    context.iter().map(|known| known.hi).max()
+    context.iter().map(|interval| interval.hi).max()
 }
 
-pub(crate) fn is(error: &RequestError, code: ErrorCode) -> bool {
+pub(crate) fn has_code(error: &RequestError, code: ErrorCode) -> bool {
     matches!(error, RequestError::Failed(failure) if failure.code == code)
 }
 
-/// The refusal of a request that may have been done before. What the key itself has decided is certain.
-pub(crate) fn unsure(error: RequestError) -> RequestError {
+/// Marks a rejection as indeterminate because an earlier attempt may have been applied. A decision
+/// by the key itself stays definite.
+pub(crate) fn into_indeterminate(error: RequestError) -> RequestError {
     match error {
         RequestError::Failed(failure) if !failure.code.is_outcome() => {
-            RequestError::Failed(Box::new(Failure { effect: Effect::Unknown, ..*failure }))
+            RequestError::Failed(Box::new(Failure { effect: WriteEffect::Unknown, ..*failure }))
         }
         RequestError::Unreachable { tried } => {
             let reason =
-                "an earlier attempt had no answer, and then nobody could be reached".into();
+                "an earlier attempt got no reply, and no node was reachable for the retry".into();
             let node =
                 tried.into_iter().next().map_or_else(|| "the cluster".into(), |(node, _)| node);
             RequestError::Lost { node, reason }
         }
-        RequestError::HeldBack | RequestError::Bucket(_) => {
-            let reason = "an earlier attempt had no answer, and it could not be sent again".into();
+        RequestError::Throttled | RequestError::Bucket(_) => {
+            let reason = "an earlier attempt got no reply, and the retry could not be sent".into();
             RequestError::Lost { node: "the cluster".into(), reason }
         }
         other => other,
@@ -176,14 +191,14 @@ pub(crate) fn unsure(error: RequestError) -> RequestError {
 mod tests {
     use super::*;
 
-    /// A refusal of the second attempt does not undo the first. That a condition is not met was decided for both.
+    /// An unmet condition is the exception, because it is decided for both attempts.
     #[test]
-    fn a_refused_repetition_says_nothing_of_the_first() {
+    fn rejected_retry_has_an_unknown_effect() {
         let refused = |code| RequestError::Failed(Box::new(Failure::refused(code, "no")));
-        let effect = |error| unsure(error).effect();
-        assert_eq!(effect(refused(ErrorCode::WriteQuorumNotMet)), Effect::Unknown);
-        assert_eq!(effect(refused(ErrorCode::ConditionNotMet)), Effect::NotApplied);
-        assert_eq!(effect(RequestError::Unreachable { tried: Vec::new() }), Effect::Unknown);
-        assert_eq!(effect(RequestError::HeldBack), Effect::Unknown);
+        let effect = |error| into_indeterminate(error).effect();
+        assert_eq!(effect(refused(ErrorCode::WriteQuorumNotMet)), WriteEffect::Unknown);
+        assert_eq!(effect(refused(ErrorCode::ConditionNotMet)), WriteEffect::NotApplied);
+        assert_eq!(effect(RequestError::Unreachable { tried: Vec::new() }), WriteEffect::Unknown);
+        assert_eq!(effect(RequestError::Throttled), WriteEffect::Unknown);
     }
 }

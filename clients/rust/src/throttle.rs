@@ -1,11 +1,13 @@
-//! Client-side load shedding: what a client does not even send.
+//! Client-side load shedding.
 //!
-//! A node that has too much to do refuses at once ([`ErrorCode::Overloaded`](atoll_wire::ErrorCode)). That costs it little, but not
-//! nothing, and whoever is asked for ten times what it can do would be busy with refusing. So a client that hears mostly refusals
-//! refuses some of its requests itself, before they are sent: it sends about [`SENT_PER_TAKEN_ON`] times as many as the nodes take
-//! on. The surplus finds out when they can do more. ("Adaptive throttling" in Google's SRE book, chapter 21.)
+//! An overloaded node rejects requests immediately
+//! ([`ErrorCode::Overloaded`](atoll_wire::ErrorCode)). Rejecting is cheap but not free, and a node
+//! that receives ten times its capacity would spend its time on rejections. A client that receives
+//! mostly rejections therefore fails some requests locally, and sends about [`SENT_PER_ACCEPTED`]
+//! times as many as the nodes accept. The surplus detects when capacity returns. (See "adaptive
+//! throttling" in Google's SRE book, chapter 21.)
 //!
-//! Only answers count, never their absence: nodes that are merely slow get everything.
+//! Only replies are counted, never timeouts, so nodes that are merely slow are not throttled.
 
 use std::time::Duration;
 
@@ -13,64 +15,69 @@ use parking_lot::Mutex;
 use rand::Rng;
 use tokio::time::Instant;
 
-/// So many requests are sent for each one that is taken on.
-const SENT_PER_TAKEN_ON: f64 = 1.5;
+/// The number of requests sent for each one that is accepted.
+const SENT_PER_ACCEPTED: f64 = 1.5;
 
-/// Refusals that change nothing: as many as a few dozen callers hear that come at the same moment, once.
-const REFUSED_FREE: f64 = 64.0;
+/// The number of rejections that cause no throttling: about one burst from a few dozen concurrent
+/// callers.
+const TOLERATED_REJECTIONS: f64 = 64.0;
 
-/// After so long an answer counts half.
-const HALF_LIFE: Duration = Duration::from_millis(300);
+/// The time after which a reply has half its weight.
+const DECAY_HALVING_TIME: Duration = Duration::from_millis(300);
 
-/// How often the counts are made smaller.
-const TICK: Duration = Duration::from_millis(50);
+/// The interval at which the counts decay.
+const DECAY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How the latest requests of a client have fared.
-pub(crate) struct Throttle(Mutex<Fared>);
+/// An adaptive throttle based on the outcomes of a client's recent requests.
+pub(crate) struct Throttle(Mutex<ThrottleCounts>);
 
-struct Fared {
-    taken_on: f64,
-    /// By the nodes or here.
+struct ThrottleCounts {
+    accepted: f64,
+    /// Requests rejected by the nodes or by this throttle.
     refused: f64,
-    at: Instant,
+    decayed_at: Instant,
 }
 
 impl Default for Throttle {
     fn default() -> Self {
-        Throttle(Mutex::new(Fared { taken_on: 0.0, refused: 0.0, at: Instant::now() }))
+        Throttle(Mutex::new(ThrottleCounts {
+            accepted: 0.0,
+            refused: 0.0,
+            decayed_at: Instant::now(),
+        }))
     }
 }
 
 impl Throttle {
-    /// Whether a request may be sent. One that may not counts as refused.
-    pub(crate) fn may_send(&self, dice: &mut impl Rng) -> bool {
-        let mut fared = self.0.lock();
-        fared.age();
-        let all = fared.taken_on + fared.refused;
-        let surplus = all - SENT_PER_TAKEN_ON * fared.taken_on - REFUSED_FREE;
-        let may = surplus <= 0.0 || dice.random::<f64>() * all >= surplus;
-        if !may {
-            fared.refused += 1.0;
+    /// Returns true if a request may be sent. A throttled request counts as rejected.
+    pub(crate) fn may_send(&self, rng: &mut impl Rng) -> bool {
+        let mut counts = self.0.lock();
+        counts.decay();
+        let total = counts.accepted + counts.refused;
+        let surplus = total - SENT_PER_ACCEPTED * counts.accepted - TOLERATED_REJECTIONS;
+        let is_allowed = surplus <= 0.0 || rng.random::<f64>() * total >= surplus;
+        if !is_allowed {
+            counts.refused += 1.0;
         }
-        may
+        is_allowed
     }
 
-    /// A node has answered: it took the request on, whatever came of it, or had too much to do.
-    pub(crate) fn answered(&self, taken_on: bool) {
-        let mut fared = self.0.lock();
-        let count = if taken_on { &mut fared.taken_on } else { &mut fared.refused };
+    /// Records a reply. `accepted` is false only if the node rejected the request as overloaded.
+    pub(crate) fn record_reply(&self, accepted: bool) {
+        let mut counts = self.0.lock();
+        let count = if accepted { &mut counts.accepted } else { &mut counts.refused };
         *count += 1.0;
     }
 }
 
-impl Fared {
-    fn age(&mut self) {
-        let time = self.at.elapsed();
-        if time >= TICK {
-            let left = (-time.as_secs_f64() / HALF_LIFE.as_secs_f64()).exp2();
-            self.taken_on *= left;
-            self.refused *= left;
-            self.at += time;
+impl ThrottleCounts {
+    fn decay(&mut self) {
+        let elapsed = self.decayed_at.elapsed();
+        if elapsed >= DECAY_INTERVAL {
+            let factor = (-elapsed.as_secs_f64() / DECAY_HALVING_TIME.as_secs_f64()).exp2();
+            self.accepted *= factor;
+            self.refused *= factor;
+            self.decayed_at += elapsed;
         }
     }
 }
@@ -81,42 +88,42 @@ mod tests {
 
     use super::*;
 
-    /// Asks so often per millisecond, for so long, nodes that take on the first `most` of each millisecond. Gives how many were sent.
-    async fn ask(throttle: &Throttle, ms: u32, per_ms: u32, most: u32) -> u32 {
-        let mut dice = SmallRng::seed_from_u64(1);
-        let mut sent_in_all = 0;
+    /// Offers `per_ms` requests per millisecond for `ms` milliseconds to nodes that accept
+    /// `capacity` per millisecond. Returns the number sent.
+    async fn offer_load(throttle: &Throttle, ms: u32, per_ms: u32, capacity: u32) -> u32 {
+        let mut rng = SmallRng::seed_from_u64(1);
+        let mut total_sent = 0;
         for _ in 0..ms {
-            let sent = (0..per_ms).filter(|_| throttle.may_send(&mut dice)).count() as u32;
-            (0..sent).for_each(|index| throttle.answered(index < most));
-            sent_in_all += sent;
+            let sent = (0..per_ms).filter(|_| throttle.may_send(&mut rng)).count() as u32;
+            (0..sent).for_each(|index| throttle.record_reply(index < capacity));
+            total_sent += sent;
             tokio::time::advance(Duration::from_millis(1)).await;
         }
-        sent_in_all
+        total_sent
     }
 
-    /// Nodes that can do ten per millisecond and are asked for a hundred get fifteen; for fourteen, all of them. When they can do a
-    /// hundred again they soon get them.
+    /// Nodes with a capacity of 10 requests per millisecond receive 15 of 100 offered, and all
+    /// of 14. When their capacity rises to 100, they soon receive the full load.
     #[tokio::test(start_paused = true)]
-    async fn nodes_get_half_as_much_again_as_they_take_on() {
+    async fn client_sends_one_and_a_half_times_the_accepted_rate() {
         let throttle = Throttle::default();
-        ask(&throttle, 3000, 100, 10).await;
-        let sent = ask(&throttle, 1000, 100, 10).await;
+        offer_load(&throttle, 3000, 100, 10).await;
+        let sent = offer_load(&throttle, 1000, 100, 10).await;
         assert!((14_500..=16_500).contains(&sent), "{sent}");
-        ask(&throttle, 3000, 14, 10).await;
-        assert_eq!(ask(&throttle, 1000, 14, 10).await, 14_000);
-        ask(&throttle, 3000, 100, 10).await;
-        ask(&throttle, 3000, 100, 100).await;
-        assert_eq!(ask(&throttle, 1000, 100, 100).await, 100_000);
+        offer_load(&throttle, 3000, 14, 10).await;
+        assert_eq!(offer_load(&throttle, 1000, 14, 10).await, 14_000);
+        offer_load(&throttle, 3000, 100, 10).await;
+        offer_load(&throttle, 3000, 100, 100).await;
+        assert_eq!(offer_load(&throttle, 1000, 100, 100).await, 100_000);
     }
 
-    /// Whoever is refused a few times, or hears nothing, is not held back.
     #[tokio::test(start_paused = true)]
-    async fn a_few_refusals_and_silence_change_nothing() {
-        let (throttle, mut dice) = (Throttle::default(), SmallRng::seed_from_u64(1));
-        assert!((0..10_000).all(|_| throttle.may_send(&mut dice)), "nobody has answered yet");
-        (0..64).for_each(|_| throttle.answered(false));
-        assert!((0..10_000).all(|_| throttle.may_send(&mut dice)));
-        (0..1000).for_each(|_| throttle.answered(false));
-        assert!(!(0..100).all(|_| throttle.may_send(&mut dice)));
+    async fn few_rejections_or_missing_replies_do_not_throttle() {
+        let (throttle, mut rng) = (Throttle::default(), SmallRng::seed_from_u64(1));
+        assert!((0..10_000).all(|_| throttle.may_send(&mut rng)), "no replies yet");
+        (0..64).for_each(|_| throttle.record_reply(false));
+        assert!((0..10_000).all(|_| throttle.may_send(&mut rng)));
+        (0..1000).for_each(|_| throttle.record_reply(false));
+        assert!(!(0..100).all(|_| throttle.may_send(&mut rng)));
     }
 }

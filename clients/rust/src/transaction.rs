@@ -1,67 +1,70 @@
-//! Several keys of a strong bucket changed as one; and several read as they were at one moment.
+//! Atomic transactions and snapshot reads over several keys of a strong bucket.
 
 use std::time::Duration;
 
 use atoll_antientropy::{Increment, Kind, Operation};
 use atoll_wire::{
-    Agreement, Effect, ErrorCode, Part, Reply, Request, Transact,
+    ConsensusResult, ErrorCode, Reply, Request, TransactRequest, TransactionPart, WriteEffect,
     limits::{TRANSACTION_KEYS_MAX, TRANSACTION_TAIL_BYTES_MAX},
 };
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Client, Condition, ContextToken, Options, ReadReply, RequestError,
-    request::nonsense,
-    send::only_there,
-    strong::{is, step_of, unsure},
+    ChangeCondition, Client, ContextToken, Options, ReadReply, RequestError,
+    request::invalid_reply,
+    send::is_node_specific,
+    strong::{has_code, into_indeterminate, step_of},
 };
 
-/// The pause before a transaction is begun again, at most, the first time.
-const PAUSE: Duration = Duration::from_millis(10);
+/// The maximum delay before the first retry of a transaction.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 
-/// How often a transaction is begun again that a node could not make.
-const REFUSALS_MAX: u32 = 2;
+/// The maximum number of times a transaction is restarted after a node-specific rejection.
+const MAX_NODE_REJECTIONS: u32 = 2;
 
-/// How often a snapshot is read again because something has changed meanwhile.
-const SNAPSHOTS_MAX: usize = 5;
+/// The maximum number of times a snapshot read is retried because a key changed.
+const MAX_SNAPSHOT_RETRIES: usize = 5;
 
-/// Changes of keys that are made all or none; see [`Client::transaction`].
+/// A set of changes that are applied atomically; see [`Client::transaction`].
 pub struct Transaction<'a> {
     client: &'a Client,
-    parts: Vec<Part>,
-    /// The newest context that was given to [`Transaction::having_read`].
-    read: Bytes,
+    parts: Vec<TransactionPart>,
+    /// The newest context passed to [`Transaction::with_read_context`].
+    read_context: Bytes,
 }
 
 impl Client {
-    /// Changes several keys of one strong bucket: all, or none if a condition is not met. Whoever reads sees all changes or none, too.
+    /// Starts a transaction on keys of one strong bucket. All its changes are applied, or none if a
+    /// condition is not met. Readers also see either all changes or none.
     ///
     /// ```no_run
     /// # async fn example(client: atoll_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// use atoll_client::{Condition, Options};
+    /// use atoll_client::{ChangeCondition, Options};
     ///
     /// let options = Options { bucket: Some("accounts".into()), ..Options::default() };
     /// let transfer = client
     ///     .transaction()
-    ///     .check(b"closed", Condition::Absent)
+    ///     .check(b"closed", ChangeCondition::Absent)
     ///     .add(b"ann", -30)
-    ///     .only_if(Condition::value(b"100"))
+    ///     .only_if(ChangeCondition::value(b"100"))
     ///     .add(b"ben", 30);
     /// transfer.commit(&options).await?;
     /// # Ok(())
     /// # }
     /// ```
     pub fn transaction(&self) -> Transaction<'_> {
-        Transaction { client: self, parts: Vec::new(), read: Bytes::new() }
+        Transaction { client: self, parts: Vec::new(), read_context: Bytes::new() }
     }
 
-    /// Reads several keys of a strong bucket as they were at one moment.
+    /// Reads a consistent snapshot of several keys in a strong bucket.
     ///
-    /// They are read twice, and are what they were in between if nothing has changed. If something has they are read again, five times at most.
+    /// The keys are read twice, and the result is returned if no revision changed in between.
+    /// Otherwise the read is retried up to five times.
     ///
     /// # Errors
-    /// See [`RequestError`]; [`RequestError::Unsteady`] if something has changed each time.
+    /// See [`RequestError`]. Returns [`RequestError::SnapshotConflict`] if a key changed during
+    /// every attempt.
     pub async fn snapshot(
         &self,
         keys: &[Bytes],
@@ -74,21 +77,21 @@ impl Client {
             self.read_many(keys, options).await.into_iter().collect()
         };
         let revision =
-            |read: &ReadReply| read.receipt.agreed.as_ref().map(|agreed| agreed.revision);
+            |read: &ReadReply| read.receipt.consensus.as_ref().map(|agreed| agreed.revision);
         let mut before = read().await?;
-        for _ in 0..=SNAPSHOTS_MAX {
-            let now = read().await?;
-            if before.iter().map(revision).eq(now.iter().map(revision)) {
-                return Ok(now);
+        for _ in 0..=MAX_SNAPSHOT_RETRIES {
+            let current = read().await?;
+            if before.iter().map(revision).eq(current.iter().map(revision)) {
+                return Ok(current);
             }
-            before = now;
+            before = current;
         }
-        Err(RequestError::Unsteady)
+        Err(RequestError::SnapshotConflict)
     }
 }
 
 impl Transaction<'_> {
-    /// Does what an operation says to a key.
+    /// Applies an operation to a key.
     #[must_use]
     pub fn change(mut self, key: &[u8], operation: &Operation) -> Self {
         self.push(key, operation.encode().into());
@@ -107,55 +110,65 @@ impl Transaction<'_> {
         self.change(key, &Operation::Clear)
     }
 
-    /// Adds to a number.
+    /// Increments the integer stored in a key.
     #[must_use]
     pub fn add(self, key: &[u8], by: i64) -> Self {
         self.change(key, &Operation::Increment(Increment::Once(by)))
     }
 
-    /// This must be so of a key, which is not changed.
+    /// Adds a condition on a key without changing the key.
     #[must_use]
-    pub fn check(mut self, key: &[u8], condition: Condition) -> Self {
+    pub fn check(mut self, key: &[u8], condition: ChangeCondition) -> Self {
         self.push(key, Bytes::new());
         self.only_if(condition)
     }
 
-    /// This must be so of the key that was named last.
+    /// Sets a condition on the most recently added key.
     #[must_use]
-    pub fn only_if(mut self, condition: Condition) -> Self {
+    pub fn only_if(mut self, condition: ChangeCondition) -> Self {
         if let Some(last) = self.parts.last_mut() {
             last.condition = condition;
         }
         self
     }
 
-    /// The context of a read of one of its keys, for a transaction with a number of its own ([`Options::operation`]).
+    /// Supplies the context from a read of one of the keys. Needed for a transaction with an
+    /// explicit operation ID ([`Options::operation`]).
     ///
-    /// A key remembers only its latest changes. The context tells it that the transaction is younger than those it has forgotten. So read each
-    /// key before the first attempt, and give the same contexts to every repetition: with newer ones it may be made twice.
+    /// A key remembers only its latest changes, and the context proves that the transaction is
+    /// newer than the forgotten ones. Read each key before the first attempt and pass the same
+    /// contexts to every retry. With newer contexts the transaction could be applied twice.
     #[must_use]
-    pub fn having_read(mut self, context: &ContextToken) -> Self {
-        if step_of(context.as_bytes()) > step_of(&self.read) {
-            self.read = context.as_bytes().clone();
+    pub fn with_read_context(mut self, context: &ContextToken) -> Self {
+        if step_of(context.as_bytes()) > step_of(&self.read_context) {
+            self.read_context = context.as_bytes().clone();
         }
         self
     }
 
     fn push(&mut self, key: &[u8], operation: Bytes) {
         let key = Bytes::copy_from_slice(key);
-        self.parts.push(Part { key, condition: Condition::None, token: 0, operation });
+        self.parts.push(TransactionPart {
+            key,
+            condition: ChangeCondition::None,
+            token: 0,
+            operation,
+        });
     }
 
-    /// Makes the changes. Gives what became of each key, in their order; none: an earlier attempt has changed it, and the key has forgotten how.
+    /// Commits the transaction and returns the result for each key, in order. A result is `None` if
+    /// an earlier attempt changed the key and the details are no longer available.
     ///
-    /// A transaction that another one stands in the way of is begun again, and one whose answer was lost is asked for until it is known what came of it.
+    /// A transaction that conflicts with another is restarted. If a reply is lost, the client
+    /// retries until the outcome is known.
     ///
     /// # Errors
-    /// See [`RequestError`]. If its effect is [`Effect::NotApplied`] no key was changed; otherwise all were, or none.
+    /// See [`RequestError`]. If the error's effect is [`WriteEffect::NotApplied`], no key was
+    /// changed. Otherwise either all keys were changed or none.
     pub async fn commit(
         mut self,
         options: &Options,
-    ) -> Result<Vec<Option<Agreement>>, RequestError> {
+    ) -> Result<Vec<Option<ConsensusResult>>, RequestError> {
         let client = self.client;
         self.parts.iter_mut().for_each(|part| part.token = options.token);
         let bucket = client.bucket(options).await?;
@@ -163,89 +176,113 @@ impl Transaction<'_> {
             return Err(RequestError::Limit(NO_TRANSACTION.into()));
         }
         let Some(anchor) = self.parts.first().map(|part| part.key.clone()) else {
-            return Err(RequestError::Limit("a transaction names a key at least".into()));
+            return Err(RequestError::Limit("a transaction must contain at least one key".into()));
         };
         if self.parts.len() > TRANSACTION_KEYS_MAX {
             let keys = self.parts.len();
-            let why =
-                format!("a transaction has at most {TRANSACTION_KEYS_MAX} keys, this one {keys}");
-            return Err(RequestError::Limit(why));
+            let reason = format!(
+                "the transaction has {keys} keys, but at most {TRANSACTION_KEYS_MAX} \
+                         are allowed"
+            );
+            return Err(RequestError::Limit(reason));
         }
         let timeout = options.timeout_ms(&bucket.definition().properties);
         let deadline = Instant::now() + Duration::from_millis(timeout.into());
-        // who brings a number may have sent it before: what we have heard since says nothing of that
-        let own_number = options.operation;
-        let heard = if own_number.is_some() { self.read.clone() } else { client.heard() };
-        let mut number = own_number.unwrap_or_else(rand::random);
-        let mut asked = Transact::of(heard, own_number.is_some(), &self.parts);
-        if asked.parts.len() > TRANSACTION_TAIL_BYTES_MAX {
-            let why =
-                format!("a transaction has at most 4 MiB, this one {} bytes", asked.parts.len());
-            return Err(RequestError::Limit(why));
+        // A caller that supplies an operation ID may have sent it before, so contexts received
+        // since then must not be used.
+        let caller_id = options.operation;
+        let context =
+            if caller_id.is_some() { self.read_context.clone() } else { client.strong_context() };
+        let mut operation_id = caller_id.unwrap_or_else(rand::random);
+        let mut transact = TransactRequest::new(context, caller_id.is_some(), &self.parts);
+        if transact.parts.len() > TRANSACTION_TAIL_BYTES_MAX {
+            let reason = format!(
+                "the transaction has {} bytes, but at most 4 MiB are allowed",
+                transact.parts.len()
+            );
+            return Err(RequestError::Limit(reason));
         }
         let keys: Vec<Bytes> = self.parts.iter().map(|part| part.key.clone()).collect();
         let mut refusals = 0;
-        let mut pause = PAUSE;
+        let mut backoff = INITIAL_BACKOFF;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let options = Options {
-                operation: Some(number),
-                timeout: Some(left.max(Duration::from_millis(1))),
+                operation: Some(operation_id),
+                timeout: Some(remaining.max(Duration::from_millis(1))),
                 ..options.clone()
             };
-            let request = |_: &_| Request::Transact(asked.clone());
-            let error = match client.ask(&anchor, 0, request, &options).await {
+            let request = |_: &_| Request::Transact(transact.clone());
+            let error = match client.send_for_key(&anchor, 0, request, &options).await {
                 Ok((node, Reply::Many(replies))) => {
-                    let replies = replies.read().filter(|all| all.len() == self.parts.len());
-                    let replies = replies.ok_or_else(|| nonsense(node, "not an answer per key"))?;
-                    return Ok(replies.into_iter().map(|reply| self.agreed(reply)).collect());
+                    let replies =
+                        replies.decode_replies().filter(|all| all.len() == self.parts.len());
+                    let replies =
+                        replies.ok_or_else(|| invalid_reply(node, "expected one reply per key"))?;
+                    return Ok(replies
+                        .into_iter()
+                        .map(|reply| self.extract_agreement(reply))
+                        .collect());
                 }
-                Ok((node, _)) => return Err(nonsense(node, "no transaction")),
+                Ok((node, _)) => {
+                    return Err(invalid_reply(node, "expected the result of a transaction"));
+                }
                 Err(error) => error,
             };
-            let is_over = Instant::now() + pause >= deadline;
-            let is_refused_there = is_refused_there(&error);
-            refusals += u32::from(is_refused_there);
-            let is_undone = match asked.tried {
-                false => is_refused_there && refusals <= REFUSALS_MAX,
-                true => false, // of what was asked before only its anchor can say so
+            let is_out_of_time = Instant::now() + backoff >= deadline;
+            let is_node_rejection = is_node_specific_error(&error);
+            refusals += u32::from(is_node_rejection);
+            let may_restart = match transact.is_retry {
+                false => is_node_rejection && refusals <= MAX_NODE_REJECTIONS,
+                // Only the anchor can confirm that an earlier attempt was not applied.
+                true => false,
             };
             match error.effect() {
-                Effect::NotApplied
-                    if (is_undone || is(&error, ErrorCode::TransactionAborted))
-                        && own_number.is_none()
-                        && !is_over =>
+                WriteEffect::NotApplied
+                    if (may_restart || has_code(&error, ErrorCode::TransactionAborted))
+                        && caller_id.is_none()
+                        && !is_out_of_time =>
                 {
-                    // another one, which knows what has happened since
+                    // Start a new transaction with a fresh context.
                     client.read_many(&keys, &options).await;
-                    number = rand::random();
-                    asked = Transact { context: client.heard(), tried: false, ..asked };
+                    operation_id = rand::random();
+                    transact = TransactRequest {
+                        context: client.strong_context(),
+                        is_retry: false,
+                        ..transact
+                    };
                 }
-                Effect::NotApplied if asked.tried && is_refused_there && !is_over => {}
-                Effect::NotApplied if asked.tried => return Err(unsure(error)),
-                Effect::NotApplied => return Err(error),
-                Effect::Applied(_) | Effect::Unknown if is_over => return Err(error),
-                Effect::Applied(_) | Effect::Unknown => asked.tried = true,
+                WriteEffect::NotApplied
+                    if transact.is_retry && is_node_rejection && !is_out_of_time => {}
+                WriteEffect::NotApplied if transact.is_retry => {
+                    return Err(into_indeterminate(error));
+                }
+                WriteEffect::NotApplied => return Err(error),
+                WriteEffect::Applied(_) | WriteEffect::Unknown if is_out_of_time => {
+                    return Err(error);
+                }
+                WriteEffect::Applied(_) | WriteEffect::Unknown => transact.is_retry = true,
             }
-            sleep(pause.mul_f64(rand::random())).await; // those that met shall not come back together
-            pause *= 2;
+            // Add jitter so that conflicting transactions do not retry together.
+            sleep(backoff.mul_f64(rand::random())).await;
+            backoff *= 2;
         }
     }
 
-    fn agreed(&self, reply: Reply) -> Option<Agreement> {
+    fn extract_agreement(&self, reply: Reply) -> Option<ConsensusResult> {
         let Reply::Written(stored) = reply else { return None };
-        self.client.hear(&stored.context);
-        stored.receipt.agreed.map(|agreed| *agreed)
+        self.client.observe_strong_context(&stored.context);
+        stored.receipt.consensus.map(|agreed| *agreed)
     }
 }
 
-/// Whether another node may do better.
-fn is_refused_there(error: &RequestError) -> bool {
-    matches!(error, RequestError::Failed(failure) if only_there(failure.code))
+/// Returns true if another node may succeed.
+fn is_node_specific_error(error: &RequestError) -> bool {
+    matches!(error, RequestError::Failed(failure) if is_node_specific(failure.code))
 }
 
-const NO_TRANSACTION: &str = "a transaction needs a strong bucket (`atoll bucket create NAME --kind strong`): elsewhere each key is changed by \
-                              itself";
+const NO_TRANSACTION: &str = "transactions require a strong bucket (`atoll bucket create NAME --kind strong`); in \
+         other buckets each key is written independently";
 
-const NO_SNAPSHOT: &str = "a snapshot needs a strong bucket (`atoll bucket create NAME --kind strong`): elsewhere owners may have different values \
-                           at one moment";
+const NO_SNAPSHOT: &str = "snapshots require a strong bucket (`atoll bucket create NAME --kind strong`); in other \
+         buckets the owners may hold different values at the same time";

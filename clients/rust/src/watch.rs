@@ -1,4 +1,4 @@
-//! Following a strong key: each state that its owners agree on, as soon as there is one.
+//! Watches on strong keys, which deliver new states as soon as the owners agree on them.
 
 use std::time::Duration;
 
@@ -7,29 +7,34 @@ use tokio::time::sleep;
 
 use crate::{Client, ErrorCode, NodeId, Options, ReadReply, RequestError};
 
-/// How long a node is asked to wait for something newer. A node that is gone without a word is noticed after that.
-const WAIT: Duration = Duration::from_secs(10);
+/// The time for which a node waits for a newer revision. A node that fails silently is detected
+/// after this time.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The pause after an error, the first time and at most.
-const PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The initial and maximum delay after an error.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// Follows one key; see [`Client::watch`].
+/// A watch on one key; see [`Client::watch`].
 pub struct Watch<'a> {
     client: &'a Client,
     key: Bytes,
     options: Options,
-    seen: Option<u64>,
-    pause: Duration,
-    /// The owner that answered last. It follows the key already; another one would have to read it first.
+    last_revision: Option<u64>,
+    backoff: Duration,
+    /// The owner that replied last. It is already polling the key, whereas another owner would have
+    /// to read it first.
     owner: Option<NodeId>,
 }
 
 impl Client {
-    /// Follows a key of a strong bucket from after a revision on; without one its present state comes first.
+    /// Watches a key in a strong bucket for revisions after `since`. If `since` is `None`, the
+    /// current state is delivered first.
     ///
-    /// Revisions rise, and the last state always comes. What came between two is skipped if there was no time for it: the revision before each
-    /// value ([`Agreement::before`](crate::Agreement::before) in the receipt) says whether something was.
+    /// Revisions are delivered in increasing order, and the latest state is always delivered.
+    /// Intermediate states may be skipped if the key changes quickly. To detect this, check each
+    /// value's previous revision
+    /// ([`Agreement::previous_revision`](crate::Agreement::previous_revision) in the receipt).
     ///
     /// ```no_run
     /// # async fn example(client: atoll_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -40,7 +45,7 @@ impl Client {
     /// loop {
     ///     match colour.next().await {
     ///         Ok(now) => println!("{:?}", now.reading),
-    ///         Err(error) => eprintln!("not live: {error}"), // the next call goes on
+    ///         Err(error) => eprintln!("not live: {error}"), // the next call resumes the watch
     ///     }
     /// }
     /// # }
@@ -51,52 +56,53 @@ impl Client {
             client: self,
             key,
             options: options.clone(),
-            seen: since,
-            pause: Duration::ZERO,
+            last_revision: since,
+            backoff: Duration::ZERO,
             owner: None,
         }
     }
 }
 
 impl Watch<'_> {
-    /// The next state. A call that is given up loses nothing: the next one brings it.
+    /// Waits for the next state of the key. This is cancel safe: if the future is dropped, the next
+    /// call returns the state.
     ///
     /// # Errors
-    /// Nobody can say at the moment what there is. The next call asks again, after a pause.
+    /// The current state cannot be read at the moment. The next call retries after a delay.
     ///
     /// [`ErrorCode::PositionLost`] means that the last revision seen is no longer in the key's
     /// history. The next call then returns the current state, whose revision is lower.
     pub async fn next(&mut self) -> Result<ReadReply, RequestError> {
-        // a sleep of no time lasts until the timer's next millisecond
-        if !self.pause.is_zero() {
-            sleep(self.pause).await;
+        // A zero-length sleep would last until the timer's next millisecond.
+        if !self.backoff.is_zero() {
+            sleep(self.backoff).await;
         }
         loop {
             let owner = self.owner.take().filter(|owner| self.client.peers.link(*owner).is_ok());
             let options = Options {
-                timeout: self.seen.map(|_| WAIT).or(self.options.timeout),
+                timeout: self.last_revision.map(|_| LONG_POLL_TIMEOUT).or(self.options.timeout),
                 via: self.options.via.or(owner),
-                insist: true,
+                bypass_throttle: true,
                 ..self.options.clone()
             };
-            let found = self.client.read_newer(&self.key, self.seen, &options).await;
+            let found = self.client.read_newer(&self.key, self.last_revision, &options).await;
             if found.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::PositionLost)) {
-                self.seen = None;
+                self.last_revision = None;
                 return found;
             }
-            // another node may not refuse; a lost connection is told
+            // Another node may accept the request. A lost connection is reported to the caller.
             if options.via != self.options.via && matches!(found, Err(RequestError::Failed(_))) {
                 continue;
             }
             let found = found.inspect_err(|_| {
-                self.pause = (self.pause * 2).clamp(PAUSE, PAUSE_MAX);
+                self.backoff = (self.backoff * 2).clamp(INITIAL_BACKOFF, MAX_BACKOFF);
             })?;
-            self.pause = Duration::ZERO;
+            self.backoff = Duration::ZERO;
             let mut owners = found.receipt.replicas.iter().map(|report| report.node);
             self.owner = owners.find(|owner| *owner == found.receipt.coordinator).map(NodeId);
-            let revision = found.receipt.agreed.as_ref().map_or(0, |agreed| agreed.revision);
-            if self.seen.is_none_or(|seen| revision > seen) {
-                self.seen = Some(revision);
+            let revision = found.receipt.consensus.as_ref().map_or(0, |agreed| agreed.revision);
+            if self.last_revision.is_none_or(|last| revision > last) {
+                self.last_revision = Some(revision);
                 return Ok(found);
             }
         }

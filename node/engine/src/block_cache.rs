@@ -1,8 +1,9 @@
-//! The block cache: blocks of tables that were read lately, with their checksums verified.
+//! A cache of recently read, verified table blocks.
 //!
-//! A hit saves a system call, a copy of 4 KiB and its hash. Tables never change and an open engine uses no number twice, so nothing is
-//! ever invalidated: blocks of a merged table just age out. Scans and merges go to the disk. They evict nothing, and still find damage,
-//! which is then repaired from the cached copy.
+//! A hit saves a system call, a 4 KiB copy and a checksum. Tables are immutable and their numbers
+//! are not reused while the engine is open, so blocks are never invalidated and simply age out
+//! after compaction. Scans and compactions bypass the cache, so they evict nothing and still detect
+//! corruption, which is then repaired from the cached copy.
 
 use std::sync::{
     Arc,
@@ -13,25 +14,26 @@ use quick_cache::{Weighter, sync::Cache};
 
 use crate::table::BLOCK_BYTES;
 
-/// Enough for the names of some 130,000 rows. Values are left to the system's page cache.
+/// Enough for the keys of about 130,000 rows. Values rely on the OS page cache.
 const BYTES_MAX: usize = 8 << 20;
 
-/// One of so many blocks that were read is kept. Keeping one costs more than a hit saves, so keeping all would slow a store down whose
-/// reads go everywhere. A block that is read often still gets in soon.
-const KEEP_EVERY: usize = 16;
+/// Only one in this many blocks read is cached. An insertion costs more than a hit saves, so
+/// caching every block would slow down uniformly random reads. Hot blocks are still admitted
+/// quickly.
+const ADMIT_EVERY: usize = 16;
 
 /// The number of a table, and the index of a block in it.
 type BlockId = (u32, usize);
 
 pub(crate) struct BlockCache {
-    blocks: Cache<BlockId, Arc<[u8]>, Weight>,
+    blocks: Cache<BlockId, Arc<[u8]>, BlockWeighter>,
     offers: AtomicUsize,
 }
 
 #[derive(Clone)]
-struct Weight;
+struct BlockWeighter;
 
-impl Weighter<BlockId, Arc<[u8]>> for Weight {
+impl Weighter<BlockId, Arc<[u8]>> for BlockWeighter {
     fn weight(&self, _: &BlockId, block: &Arc<[u8]>) -> u64 {
         block.len() as u64
     }
@@ -39,7 +41,7 @@ impl Weighter<BlockId, Arc<[u8]>> for Weight {
 
 impl Default for BlockCache {
     fn default() -> Self {
-        let blocks = Cache::with_weighter(BYTES_MAX / BLOCK_BYTES, BYTES_MAX as u64, Weight);
+        let blocks = Cache::with_weighter(BYTES_MAX / BLOCK_BYTES, BYTES_MAX as u64, BlockWeighter);
         BlockCache { blocks, offers: AtomicUsize::new(0) }
     }
 }
@@ -49,9 +51,9 @@ impl BlockCache {
         self.blocks.get(&id)
     }
 
-    /// May keep a block that had to be read.
+    /// Offers a block that missed the cache for insertion.
     pub fn offer(&self, id: BlockId, block: &[u8]) {
-        if self.offers.fetch_add(1, Ordering::Relaxed).is_multiple_of(KEEP_EVERY) {
+        if self.offers.fetch_add(1, Ordering::Relaxed).is_multiple_of(ADMIT_EVERY) {
             self.blocks.insert(id, block.into());
         }
     }

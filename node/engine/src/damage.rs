@@ -21,12 +21,12 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    Change, Folder, Result,
+    EngineDir, EngineResult, RowChange,
     block_cache::BlockCache,
-    engine::Core,
-    key::{Key, Place, Slot},
+    engine::EngineCore,
+    key::{RowKey, StoredValue, ValuePointer},
     log::Segment,
-    version::Version,
+    version::EngineVersion,
 };
 
 /// A key range in which rows may be missing or stale because a file is corrupt.
@@ -47,7 +47,7 @@ pub struct Damage {
 }
 
 impl Damage {
-    /// Returns true if the key lies in the range.
+    /// Returns true if the key is in the range.
     pub fn covers(&self, key: &[u8]) -> bool {
         *self.first <= *key && self.last.as_ref().is_none_or(|last| *key <= **last)
     }
@@ -55,7 +55,7 @@ impl Damage {
 
 /// The progress made by one call of [`Engine::verify`](crate::Engine::verify).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifyProgress {
     /// Bytes checked.
     pub bytes: u64,
     /// True if this call finished a pass over all files. The next call starts a new pass.
@@ -65,7 +65,7 @@ pub struct Verified {
 /// A deliberate bug, used to check that the simulator detects it.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutation {
+pub enum EngineMutation {
     /// WAL replay treats the first corrupt batch as the end of the log.
     StopReplayAtDamage,
     /// A corrupt table block is treated as empty.
@@ -74,31 +74,31 @@ pub enum Mutation {
 
 /// State shared by all versions and tables of an engine.
 #[derive(Default)]
-pub(crate) struct Shared {
+pub(crate) struct SharedEngineState {
     pub blocks: BlockCache,
     pub damaged_rows: Mutex<BTreeMap<u64, Damage>>,
     /// The number of damaged rows and holes found so far.
     pub found: AtomicU64,
-    pub mutation: Option<Mutation>,
+    pub mutation: Option<EngineMutation>,
 }
 
-impl Shared {
+impl SharedEngineState {
     /// Counts and logs newly found damage.
-    pub fn announce(&self, damage: &Damage) {
+    pub fn record_damage(&self, damage: &Damage) {
         self.found.fetch_add(1, Ordering::AcqRel);
-        tracing::warn!(cause = damage.cause, "found damaged data in the store");
+        tracing::warn!(cause = damage.cause, "found corrupt data in the store");
     }
 
     /// Records that the value of a row cannot be read.
-    pub fn report_row(&self, key: &Key, place: Place, fault: &str) -> Damage {
-        let Place { segment, offset, .. } = place;
-        let id = id_of([0, segment.into(), offset.into()]);
+    pub fn report_row(&self, key: &RowKey, pointer: ValuePointer, fault: &str) -> Damage {
+        let ValuePointer { segment, offset, .. } = pointer;
+        let id = damage_id([0, segment.into(), offset.into()]);
         let mut rows = self.damaged_rows.lock();
         let damage = rows.entry(id).or_insert_with(|| {
-            let name = Bytes::copy_from_slice(key.name());
+            let name = Bytes::copy_from_slice(key.as_bytes());
             let cause = format!("value in {} at offset {offset}: {fault}", Segment::name(segment));
             let damage = Damage { id, first: name.clone(), last: Some(name), cause };
-            self.announce(&damage);
+            self.record_damage(&damage);
             damage
         });
         damage.clone()
@@ -106,47 +106,53 @@ impl Shared {
 }
 
 /// Derives a damage ID from three numbers that identify a location.
-pub(crate) fn id_of(location: [u64; 3]) -> u64 {
+pub(crate) fn damage_id(location: [u64; 3]) -> u64 {
     xxh3_64(location.map(u64::to_le_bytes).as_flattened())
 }
 
 /// The number of keys that are checked and removed while the WAL is locked.
-const REMOVED_AT_ONCE: usize = 256;
+const REMOVE_BATCH_SIZE: usize = 256;
 
 /// Implements [`Engine::resolve_damage`](crate::Engine::resolve_damage).
-pub(crate) fn resolve(core: &Core, ids: &BTreeSet<u64>) -> Result<()> {
+pub(crate) fn resolve(core: &EngineCore, ids: &BTreeSet<u64>) -> EngineResult<()> {
     let version = core.version();
     let mut holes = Vec::new();
     for (index, table) in version.tables.iter().enumerate() {
         let open = version.open_holes(table).into_iter();
         holes.extend(open.filter(|hole| ids.contains(&hole.id)).map(|hole| (index, hole)));
     }
-    let rows: Vec<Key> = {
+    let rows: Vec<RowKey> = {
         let rows = version.shared.damaged_rows.lock();
-        ids.iter().filter_map(|id| Some(Key::new(&rows.get(id)?.first[..]))).collect()
+        ids.iter().filter_map(|id| Some(RowKey::new(&rows.get(id)?.first[..]))).collect()
     };
     if rows.is_empty() && holes.is_empty() {
         return Ok(());
     }
     // The rows that a hole hides become visible. If garbage collection has already dropped the
-    // value of such a row, the row is known to be obsolete and would only be reported as new damage.
+    // value of such a row, the row is known to be obsolete and would only be reported as new
+    // damage.
     let moved: Vec<u32> = core.moved.lock().keys().copied().collect();
     let segments = core.version().segments.clone();
-    let is_dropped = |slot: &Slot| {
-        matches!(slot, Slot::Apart(Place { segment, .. })
+    let is_dropped = |slot: &StoredValue| {
+        matches!(slot, StoredValue::Separated(ValuePointer { segment, .. })
             if moved.contains(segment) || !segments.contains_key(segment))
     };
     for (index, hole) in &holes {
         let tables = version.tables[index + 1..].to_vec();
         let resolved = Arc::new(&*version.resolved | ids);
-        let older = Version { memtables: Vec::new(), tables, resolved, ..Version::clone(&version) };
-        let rows = Arc::new(older).rows(Bound::Included(&Key::new(&hole.first[..])));
-        let rows = rows.flatten().take_while(|(key, _)| hole.covers(key.name()));
+        let older = EngineVersion {
+            memtables: Vec::new(),
+            tables,
+            resolved,
+            ..EngineVersion::clone(&version)
+        };
+        let rows = Arc::new(older).rows(Bound::Included(&RowKey::new(&hole.first[..])));
+        let rows = rows.flatten().take_while(|(key, _)| hole.covers(key.as_bytes()));
         let obsolete = rows.filter(|(_, slot)| is_dropped(slot)).map(|(key, _)| key);
         // A newer row in another hole, or in a table between the two, takes precedence.
         remove_if(core, obsolete, |version, key| {
             let resolved = Arc::new(&*version.resolved | ids);
-            let revealed = Version { resolved, ..version.clone() }.get(key);
+            let revealed = EngineVersion { resolved, ..version.clone() }.get(key);
             version.get(key).is_err()
                 && revealed.is_ok_and(|slot| slot.is_some_and(|slot| is_dropped(&slot)))
         })?;
@@ -165,24 +171,24 @@ pub(crate) fn resolve(core: &Core, ids: &BTreeSet<u64>) -> Result<()> {
         version.shared.damaged_rows.lock().retain(|id, _| !ids.contains(id));
         core.install(|_| {})?;
     }
-    core.duties.wake();
+    core.maintenance_signal.wake();
     Ok(())
 }
 
 /// Removes each of the keys for which a condition holds, atomically with respect to other writes.
 fn remove_if(
-    core: &Core,
-    keys: impl Iterator<Item = Key>,
-    condition: impl Fn(&Version, &Key) -> bool,
-) -> Result<()> {
+    core: &EngineCore,
+    keys: impl Iterator<Item = RowKey>,
+    condition: impl Fn(&EngineVersion, &RowKey) -> bool,
+) -> EngineResult<()> {
     let mut keys = keys.peekable();
     while keys.peek().is_some() {
-        let chunk: Vec<Key> = keys.by_ref().take(REMOVED_AT_ONCE).collect();
+        let chunk: Vec<RowKey> = keys.by_ref().take(REMOVE_BATCH_SIZE).collect();
         let mut log = core.log()?;
         let version = core.version();
-        let is_damaged = |key: &&Key| condition(&version, key);
-        let changes: Vec<Change> =
-            chunk.iter().filter(is_damaged).map(|key| Change::remove(key.name())).collect();
+        let is_damaged = |key: &&RowKey| condition(&version, key);
+        let changes: Vec<RowChange> =
+            chunk.iter().filter(is_damaged).map(|key| RowChange::remove(key.as_bytes())).collect();
         drop(version);
         if !changes.is_empty() {
             core.append(&mut log, changes)?;
@@ -196,13 +202,17 @@ const DAMAGED_FILES_MAX: usize = 4;
 
 /// Renames a corrupt file whose rows have all been moved or reported, and removes surplus files of
 /// this kind. Errors are ignored, because the engine no longer needs the file.
-pub(crate) fn set_aside(folder: &dyn Folder, name: &str) {
-    let mut kept = folder.names().unwrap_or_default();
-    kept.retain(|name| name.starts_with("damaged-"));
-    kept.sort();
-    if folder.rename(name, &format!("damaged-{name}")).is_ok() {
+pub(crate) fn quarantine_file(dir: &dyn EngineDir, name: &str) {
+    let mut quarantined = dir.names().unwrap_or_default();
+    quarantined.retain(|name| name.starts_with("damaged-"));
+    quarantined.sort();
+    if dir.rename(name, &format!("damaged-{name}")).is_ok() {
         tracing::warn!("kept the corrupt file {name} as damaged-{name}; it may be deleted");
-        kept.iter().rev().skip(DAMAGED_FILES_MAX - 1).for_each(|name| drop(folder.remove(name)));
+        quarantined
+            .iter()
+            .rev()
+            .skip(DAMAGED_FILES_MAX - 1)
+            .for_each(|name| drop(dir.remove(name)));
     }
 }
 

@@ -1,4 +1,4 @@
-//! The engine itself: what is read, written and synced, and how it is opened.
+//! The engine's public API and its write path.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,36 +14,40 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::{
-    Damage, EngineError, Folder, Mutation, Result, Verified, cannot,
-    damage::{self, Shared},
-    key::{Key, Slot},
-    log::{KeyLog, Position, Segment},
-    maintenance::{self, Duties},
-    manifest::Manifest,
+    Damage, EngineDir, EngineError, EngineMutation, EngineResult, VerifyProgress,
+    damage::{self, SharedEngineState},
+    io_error,
+    key::{RowKey, StoredValue},
+    log::{KeyLog, Segment, WalPosition},
+    maintenance::{self, MaintenanceSignal},
+    manifest::EngineManifest,
     memtable::Memtable,
     recovery::{recover, remove_orphans},
-    verify::{self, Cursor},
-    version::Version,
+    verify::{self, VerifyCursor},
+    version::EngineVersion,
 };
 
-/// How large the parts of an engine become.
+/// Size limits and threading options of an engine.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
-    /// Bytes of names in memory before they are written out as a table; default 8 MiB. As much is held once or twice more while
-    /// that is done. Larger: fewer tables to merge, a longer start after a crash.
+pub struct EngineSettings {
+    /// The memtable size in bytes that triggers a flush. Defaults to 8 MiB. One or two more
+    /// memtables may be in memory during a flush. A larger value means less compaction but slower
+    /// crash recovery.
     pub memtable_bytes: usize,
-    /// Bytes of a log segment, default 64 MiB. Space comes back by whole segments.
+    /// The size of a WAL segment in bytes. Defaults to 64 MiB. Space is reclaimed in whole
+    /// segments.
     pub segment_bytes: u64,
-    /// Whether the engine looks after itself, on two threads. Otherwise somebody calls [`Engine::maintain`].
+    /// If true, two background threads run maintenance. Otherwise the caller must call
+    /// [`Engine::maintain`].
     pub has_threads: bool,
     /// A deliberate bug; only the simulator and tests set one.
     #[doc(hidden)]
-    pub mutation: Option<Mutation>,
+    pub mutation: Option<EngineMutation>,
 }
 
-impl Default for Settings {
+impl Default for EngineSettings {
     fn default() -> Self {
-        Settings {
+        EngineSettings {
             memtable_bytes: 8 << 20,
             segment_bytes: 64 << 20,
             has_threads: true,
@@ -54,57 +58,58 @@ impl Default for Settings {
 
 /// One row to be written or removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
-    /// The row's name, 65,535 bytes at most.
-    pub name: Vec<u8>,
-    /// What it shall hold; `None` removes it.
+pub struct RowChange {
+    /// The row's key, at most 65,535 bytes.
+    pub key: Vec<u8>,
+    /// The new value, or `None` to remove the row.
     pub value: Option<Bytes>,
 }
 
-impl Change {
-    /// Writes a row.
-    pub fn put(name: impl Into<Vec<u8>>, value: impl Into<Bytes>) -> Change {
-        Change { name: name.into(), value: Some(value.into()) }
+impl RowChange {
+    /// Creates a change that writes a row.
+    pub fn put(key: impl Into<Vec<u8>>, value: impl Into<Bytes>) -> RowChange {
+        RowChange { key: key.into(), value: Some(value.into()) }
     }
 
-    /// Removes one.
-    pub fn remove(name: impl Into<Vec<u8>>) -> Change {
-        Change { name: name.into(), value: None }
+    /// Creates a change that removes a row.
+    pub fn remove(key: impl Into<Vec<u8>>) -> RowChange {
+        RowChange { key: key.into(), value: None }
     }
 }
 
-/// An ordered map in a folder. All calls may block.
+/// A persistent ordered map stored in one directory. All calls may block.
 pub struct Engine {
-    core: Arc<Core>,
+    core: Arc<EngineCore>,
     threads: Vec<JoinHandle<()>>,
-    verified_until: Mutex<Cursor>,
+    verified_until: Mutex<VerifyCursor>,
 }
 
-/// What the engine shares with its threads.
-pub(crate) struct Core {
-    pub folder: Arc<dyn Folder>,
-    pub settings: Settings,
+/// The state shared between the engine and its background threads.
+pub(crate) struct EngineCore {
+    pub dir: Arc<dyn EngineDir>,
+    pub settings: EngineSettings,
     salt: u64,
-    version: RwLock<Arc<Version>>,
-    pub shared: Arc<Shared>,
-    /// Whoever holds it writes to the log. It may be held while the manifest is changed, never the other way round.
-    log: Mutex<Log>,
+    version: RwLock<Arc<EngineVersion>>,
+    pub shared: Arc<SharedEngineState>,
+    /// Serializes WAL writes. It must be locked before `manifest`, never after.
+    log: Mutex<WalWriter>,
     /// Locked after `log`, or alone: the flush thread uses it while a writer waits for a flush.
     pub keys: Mutex<KeyLog>,
     /// The number of the last batch on stable storage.
     synced: AtomicU64,
     /// The manifest as it was last written. The lock serializes changes to it.
-    pub manifest: Mutex<Manifest>,
+    pub manifest: Mutex<EngineManifest>,
     /// The value of `shared.found` that the manifest reflects.
     damage_saved: AtomicU64,
     pub next_table: AtomicU32,
-    /// Segments that nobody needs, to be used anew.
-    pub spare: Mutex<Vec<String>>,
-    /// Segments of which all that is needed was appended again, and the last batch with it: they go when that is in the tables.
+    /// Unused segment files available for recycling.
+    pub spare_segments: Mutex<Vec<String>>,
+    /// Segments whose live values were relocated, each with the last relocation batch. A segment is
+    /// released once that batch is flushed.
     pub moved: Mutex<BTreeMap<u32, u64>>,
     /// Segments that cannot be collected while holes hide some of their rows.
     pub pinned: Mutex<BTreeSet<u32>>,
-    pub duties: Duties,
+    pub maintenance_signal: MaintenanceSignal,
     failure: OnceLock<EngineError>,
     /// See [`Engine::lost`].
     lost: Option<String>,
@@ -112,37 +117,39 @@ pub(crate) struct Core {
     first_applied: AtomicU64,
 }
 
-/// The end of the log.
-pub(crate) struct Log {
+/// The write position of the WAL.
+pub(crate) struct WalWriter {
     segment: Arc<Segment>,
-    at: Position,
-    /// How far the segment's file is laid out.
+    position: WalPosition,
+    /// The preallocated length of the segment file.
     file_bytes: u64,
     buffer: Vec<u8>,
 }
 
-/// A new segment is filled with zeros in so many steps, each just before it is needed: 512 KiB by default.
+/// The number of steps in which a new segment is zero-filled ahead of the writes: 512 KiB each by
+/// default.
 const ZERO_FILL_STEPS: u64 = 128;
 
-/// What fits into the length of a name.
-const NAME_BYTES_MAX: usize = u16::MAX as usize;
+/// The maximum key length, which is stored as a u16.
+const KEY_BYTES_MAX: usize = u16::MAX as usize;
 
-/// So many segments may hold what is in no table. After a crash all of them are read; and with few rows that are written over and over a
-/// memtable would never be full, and none of them would be given back.
+/// The maximum number of segments that a memtable may span. This bounds crash replay, and lets
+/// segments be reclaimed when a few overwritten rows never fill the memtable.
 const SEGMENTS_MAX: usize = 4;
 
-/// So many memtables may wait to be written out; then writers wait, too.
-const CLOSED_MAX: usize = 3;
+/// The number of memtables waiting for a flush above which writers stall.
+const IMMUTABLE_MEMTABLES_MAX: usize = 3;
 
 impl Engine {
-    /// Opens the engine of a folder, or makes a new one. Nobody else may use the folder.
+    /// Opens or creates the engine in a directory, which it must use exclusively.
     ///
     /// # Errors
     /// A write failed, or the files have another format. Corrupt and missing files are not errors:
     /// see [`Engine::damage`].
-    pub fn open(folder: Arc<dyn Folder>, settings: Settings) -> Result<Engine> {
-        let core = Arc::new(Core::open(folder, settings)?);
-        let threads = if settings.has_threads { maintenance::begin(&core)? } else { Vec::new() };
+    pub fn open(dir: Arc<dyn EngineDir>, settings: EngineSettings) -> EngineResult<Engine> {
+        let core = Arc::new(EngineCore::open(dir, settings)?);
+        let threads =
+            if settings.has_threads { maintenance::spawn_threads(&core)? } else { Vec::new() };
         Ok(Engine { core, threads, verified_until: Mutex::default() })
     }
 
@@ -152,12 +159,12 @@ impl Engine {
         self.core.lost.as_deref()
     }
 
-    /// The value of a row.
+    /// Returns the value of a row.
     ///
     /// # Errors
     /// The newest version of the row is, or may be, damaged; see [`EngineError::damage`].
-    pub fn get(&self, name: &[u8]) -> Result<Option<Bytes>> {
-        Ok(self.core.version().read(&Key::new(name))?)
+    pub fn get(&self, key: &[u8]) -> EngineResult<Option<Bytes>> {
+        Ok(self.core.version().read(&RowKey::new(key))?)
     }
 
     /// Returns all known damage that has not been resolved, also from before a restart.
@@ -183,8 +190,8 @@ impl Engine {
     ///
     /// # Errors
     /// A write failed, now or earlier.
-    pub fn resolve_damage(&self, ids: &[u64]) -> Result<()> {
-        self.core.is_well()?;
+    pub fn resolve_damage(&self, ids: &[u64]) -> EngineResult<()> {
+        self.core.check_healthy()?;
         let ids = ids.iter().copied().collect();
         damage::resolve(&self.core, &ids).inspect_err(|error| self.core.fail(error))
     }
@@ -194,125 +201,136 @@ impl Engine {
     ///
     /// # Errors
     /// A write failed, now or earlier.
-    pub fn verify(&self, budget_bytes: u64) -> Result<Verified> {
+    pub fn verify(&self, budget_bytes: u64) -> EngineResult<VerifyProgress> {
         verify::verify(&self.core, &mut self.verified_until.lock(), budget_bytes)
             .inspect_err(|error| self.core.fail(error))
     }
 
-    /// The rows whose names begin with `prefix`, in order from a name on. What is written meanwhile may be among them or not.
+    /// Returns the rows whose keys start with `prefix`, in order, beginning at `from`. Concurrent
+    /// writes may or may not be included.
     ///
-    /// Damage appears as an error at its position in the order, and the iterator continues after it.
+    /// Damage appears as an error at its position in the order, and the iterator continues after
+    /// it.
     pub fn rows(
         &self,
         prefix: &[u8],
         from: Bound<&[u8]>,
-    ) -> impl Iterator<Item = Result<(Bytes, Bytes)>> + use<> {
+    ) -> impl Iterator<Item = EngineResult<(Bytes, Bytes)>> + use<> {
         rows(self.core.version(), prefix, from)
     }
 
-    /// Bytes of all tables: so much more may be needed while they are merged.
+    /// Returns the total size of all tables, which is also the extra space that compaction may
+    /// need.
     pub fn table_bytes(&self) -> u64 {
         self.core.version().tables.iter().map(|table| table.bytes).sum()
     }
 
-    /// About how many rows there are from one name to before another. Changed rows may count several times.
+    /// Estimates the number of rows in `from..to`. Overwritten rows may be counted more than once.
     pub fn count(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
-        self.core.version().count(&Key::new(from), to.map(Key::new).as_ref())
+        self.core.version().count(&RowKey::new(from), to.map(RowKey::new).as_ref())
     }
 
-    /// Makes all changes or none; of several for one row the last counts. Reads see them one after the other, at the latest when this
-    /// returns. A crash may take them away until they are [synced](Engine::sync).
+    /// Applies a batch that is atomic with respect to crashes. If a row occurs twice, the last
+    /// change wins. The changes become visible to reads one at a time, before this call returns.
+    /// They may be lost in a crash until they are [synced](Engine::sync).
     ///
     /// # Errors
-    /// The system refused, now or earlier: nothing is written any more. Or a name is too long, and then nothing has happened.
-    pub fn apply(&self, changes: Vec<Change>) -> Result<()> {
-        if let Some(long) = changes.iter().find(|change| change.name.len() > NAME_BYTES_MAX) {
-            let bytes = long.name.len();
-            return Err(EngineError::new(format!("a name of {bytes} bytes is too long for a row")));
+    /// An I/O operation failed, now or earlier, and the engine accepts no more writes. Or a key is
+    /// too long, in which case nothing was changed.
+    pub fn apply(&self, changes: Vec<RowChange>) -> EngineResult<()> {
+        if let Some(long) = changes.iter().find(|change| change.key.len() > KEY_BYTES_MAX) {
+            let bytes = long.key.len();
+            return Err(EngineError::new(format!(
+                "cannot write a row: its key has {bytes} bytes, but the limit is 65535"
+            )));
         }
         let mut log = self.core.log()?;
         if self.core.lost.is_some() {
-            self.core.first_applied.fetch_min(log.at.batch + 1, Ordering::AcqRel);
+            self.core.first_applied.fetch_min(log.position.batch + 1, Ordering::AcqRel);
         }
         self.core.append(&mut log, changes)
     }
 
-    /// Whatever was applied before this call is on stable storage when it returns.
+    /// Makes all previously applied batches durable.
     ///
     /// # Errors
-    /// The system refused, now or earlier. What was applied since the last sync may be there or not.
-    pub fn sync(&self) -> Result<()> {
+    /// An I/O operation failed, now or earlier. Batches since the last sync may or may not be
+    /// durable.
+    pub fn sync(&self) -> EngineResult<()> {
         self.core.sync().inspect_err(|error| self.core.fail(error))
     }
 
-    /// All rows as they are now, whatever is written later. While it is held, their space is not given back.
+    /// Returns a point-in-time snapshot. The space of its rows is not reclaimed while it exists.
     ///
     /// # Errors
     /// The engine has failed.
-    pub fn snapshot(&self) -> Result<Snapshot> {
+    pub fn snapshot(&self) -> EngineResult<EngineSnapshot> {
         let log = self.core.log()?;
         self.core.close_memtable(&log);
-        let mut version = Version::clone(&self.core.version());
-        version.memtables.remove(0); // what is written from now on
-        Ok(Snapshot(Arc::new(version)))
+        let mut version = EngineVersion::clone(&self.core.version());
+        version.memtables.remove(0); // it receives only later writes
+        Ok(EngineSnapshot(Arc::new(version)))
     }
 
-    /// Begins to give back all space that is not needed, and returns at once. Otherwise that is done little by little.
+    /// Requests a full compaction and garbage collection, and returns immediately. Space is
+    /// otherwise reclaimed gradually.
     pub fn reclaim(&self) {
-        self.core.duties.reclaim();
+        self.core.maintenance_signal.reclaim();
     }
 
-    /// Does one of the things that are due, if the engine has no threads. Returns whether there was one.
+    /// Runs one pending maintenance step of an engine without threads. Returns true if there was
+    /// work.
     ///
     /// # Errors
-    /// The system refused, now or earlier.
-    pub fn maintain(&self) -> Result<bool> {
+    /// An I/O operation failed, now or earlier.
+    pub fn maintain(&self) -> EngineResult<bool> {
         maintenance::step(&self.core).inspect_err(|error| self.core.fail(error))
     }
 }
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        self.core.duties.stop();
+        self.core.maintenance_signal.stop();
         for thread in self.threads.drain(..) {
             drop(thread.join());
         }
         if let Err(error) = self.core.close() {
-            tracing::debug!(why = %error, "the storage engine was not closed cleanly");
+            tracing::debug!(error = %error, "the storage engine was not closed cleanly");
         }
     }
 }
 
-/// Rows of an engine at one moment.
-pub struct Snapshot(Arc<Version>);
+/// A point-in-time view of an engine's rows.
+pub struct EngineSnapshot(Arc<EngineVersion>);
 
-impl Snapshot {
-    /// The rows whose names begin with `prefix`, in order from a name on, each read when it is its turn.
+impl EngineSnapshot {
+    /// Lazily returns the rows whose keys start with `prefix`, in order, beginning at `from`.
     /// Damage appears as in [`Engine::rows`].
     pub fn rows(
         &self,
         prefix: &[u8],
         from: Bound<&[u8]>,
-    ) -> impl Iterator<Item = Result<(Bytes, Bytes)>> + use<> {
+    ) -> impl Iterator<Item = EngineResult<(Bytes, Bytes)>> + use<> {
         rows(self.0.clone(), prefix, from)
     }
 }
 
 fn rows(
-    version: Arc<Version>,
+    version: Arc<EngineVersion>,
     prefix: &[u8],
     from: Bound<&[u8]>,
-) -> impl Iterator<Item = Result<(Bytes, Bytes)>> + use<> {
-    let (prefix, from) = (prefix.to_vec(), from.map(Key::new));
+) -> impl Iterator<Item = EngineResult<(Bytes, Bytes)>> + use<> {
+    let (prefix, from) = (prefix.to_vec(), from.map(RowKey::new));
     let rows = version.rows(from.as_ref());
-    // before removed rows are left out: there may be millions behind the last one that is wanted
-    let is_wanted = move |row: &std::result::Result<(Key, Slot), Damage>| match row {
-        Ok((key, _)) => key.name().starts_with(&prefix),
+    // Check the prefix before skipping tombstones, because millions may follow the last matching
+    // row.
+    let is_wanted = move |row: &std::result::Result<(RowKey, StoredValue), Damage>| match row {
+        Ok((key, _)) => key.as_bytes().starts_with(&prefix),
         Err(hole) => hole.first <= prefix || hole.first.starts_with(&prefix),
     };
     let ends_earlier = move |hole: &Damage| match (&hole.last, &from) {
-        (Some(last), Bound::Included(from)) => **last < *from.name(),
-        (Some(last), Bound::Excluded(from)) => **last <= *from.name(),
+        (Some(last), Bound::Included(from)) => **last < *from.as_bytes(),
+        (Some(last), Bound::Excluded(from)) => **last <= *from.as_bytes(),
         _ => false,
     };
     rows.take_while(is_wanted).filter_map(move |row| {
@@ -320,181 +338,186 @@ fn rows(
             return None;
         }
         match row.and_then(|(key, slot)| Ok((version.value(&key, slot)?, key))) {
-            Ok((value, key)) => value.map(|value| Ok((Bytes::copy_from_slice(key.name()), value))),
+            Ok((value, key)) => {
+                value.map(|value| Ok((Bytes::copy_from_slice(key.as_bytes()), value)))
+            }
             Err(damage) => Some(Err(damage.into())),
         }
     })
 }
 
-impl Core {
-    fn open(folder: Arc<dyn Folder>, settings: Settings) -> Result<Core> {
-        let (mut version, manifest) = recover(&*folder, &settings)?;
-        // never behind what may be the rest of a torn batch
-        let at = version.in_tables;
-        let segment = create_segment(&*folder, at.segment, manifest.salt, None)?;
-        let keys = KeyLog::create(&*folder, &segment, at.batch)?;
+impl EngineCore {
+    fn open(dir: Arc<dyn EngineDir>, settings: EngineSettings) -> EngineResult<EngineCore> {
+        let (mut version, manifest) = recover(&*dir, &settings)?;
+        // Start a new segment, so that nothing is appended after a torn batch.
+        let at = version.flushed_until;
+        let segment = create_segment(&*dir, at.segment, manifest.salt, None)?;
+        let keys = KeyLog::create(&*dir, &segment, at.batch)?;
         Arc::make_mut(&mut version.segments).insert(at.segment, segment.clone());
-        version.memtables.push(Memtable::of(segment.clone()));
-        let core = Core {
-            folder,
+        version.memtables.push(Memtable::new(segment.clone()));
+        let core = EngineCore {
+            dir,
             settings,
             salt: manifest.salt,
             shared: version.shared.clone(),
             version: RwLock::new(Arc::new(version)),
-            log: Mutex::new(Log { segment, at, file_bytes: 0, buffer: Vec::new() }),
+            log: Mutex::new(WalWriter { segment, position: at, file_bytes: 0, buffer: Vec::new() }),
             keys: Mutex::new(keys),
             synced: AtomicU64::new(at.batch),
             damage_saved: AtomicU64::new(0),
             next_table: AtomicU32::new(manifest.next_table),
-            spare: Mutex::default(),
+            spare_segments: Mutex::default(),
             moved: Mutex::default(),
             pinned: Mutex::default(),
-            duties: Duties::default(),
+            maintenance_signal: MaintenanceSignal::default(),
             failure: OnceLock::new(),
             lost: manifest.lost.clone(),
             first_applied: AtomicU64::new(u64::MAX),
             manifest: Mutex::new(manifest),
         };
         core.install(|_| {})?;
-        remove_orphans(&*core.folder, &core.manifest.lock())?;
+        remove_orphans(&*core.dir, &core.manifest.lock())?;
         Ok(core)
     }
 
     /// Syncs the WAL and records that it ends here, so that no later fault looks like a torn write.
-    fn close(&self) -> Result<()> {
+    fn close(&self) -> EngineResult<()> {
         self.sync()?;
         self.keys.lock().finish(self.synced.load(Ordering::Acquire))?;
         self.save_damage()
     }
 
     /// Does the periodic work: writes the copy of the WAL's keys, and saves new damage reports.
-    pub fn tick(&self) -> Result<()> {
+    pub fn tick(&self) -> EngineResult<()> {
         KeyLog::tick(&self.keys, self.synced.load(Ordering::Acquire))?;
         self.save_damage()
     }
 
     /// Writes the manifest if damage was found since the last write. A crash before that only
     /// means that the damage has to be found again.
-    fn save_damage(&self) -> Result<()> {
+    fn save_damage(&self) -> EngineResult<()> {
         if self.shared.found.load(Ordering::Acquire) > self.damage_saved.load(Ordering::Acquire) {
             self.install(|_| {})?;
-            self.duties.wake();
+            self.maintenance_signal.wake();
         }
         Ok(())
     }
 
-    /// All that there is now.
-    pub fn version(&self) -> Arc<Version> {
+    /// Returns the current version.
+    pub fn version(&self) -> Arc<EngineVersion> {
         self.version.read().clone()
     }
 
-    /// The end of the log, unless the engine has failed.
-    pub fn log(&self) -> Result<MutexGuard<'_, Log>> {
+    /// Locks the WAL writer, unless the engine has failed.
+    pub fn log(&self) -> EngineResult<MutexGuard<'_, WalWriter>> {
         let log = self.log.lock();
-        self.is_well().map(|()| log)
+        self.check_healthy().map(|()| log)
     }
 
-    /// The number of the last batch.
+    /// Returns the number of the last batch.
     pub fn last_batch(&self) -> u64 {
-        self.log.lock().at.batch
+        self.log.lock().position.batch
     }
 
     /// Returns the offset up to which a segment holds complete batches.
     pub fn end_of(&self, segment: &Segment) -> u64 {
         let log = self.log.lock();
-        segment.end().unwrap_or(log.at.offset)
+        segment.end().unwrap_or(log.position.offset)
     }
 
-    pub fn is_well(&self) -> Result<()> {
+    pub fn check_healthy(&self) -> EngineResult<()> {
         self.failure.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
     pub fn fail(&self, error: &EngineError) {
         let _ = self.failure.set(error.clone());
-        self.duties.wake(); // who waits for room waits in vain
+        self.maintenance_signal.wake(); // let stalled writers see the failure
     }
 
-    /// Appends a batch and lets reads see it. If that fails, nobody appends another one: it would lie behind half a batch.
-    pub fn append(&self, log: &mut Log, changes: Vec<Change>) -> Result<()> {
-        if log.at.offset >= self.settings.segment_bytes {
+    /// Appends a batch and makes it visible to reads. A failure stops all writes, because the next
+    /// batch would follow a partial one.
+    pub fn append(&self, log: &mut WalWriter, changes: Vec<RowChange>) -> EngineResult<()> {
+        if log.position.offset >= self.settings.segment_bytes {
             self.begin_segment(log).inspect_err(|error| self.fail(error))?;
         }
         let synced = self.synced.load(Ordering::Acquire);
-        let appended = log.segment.append(log.at, synced, &changes, &mut log.buffer, &self.keys);
+        let appended =
+            log.segment.append(log.position, synced, &changes, &mut log.buffer, &self.keys);
         let (slots, end) = appended.inspect_err(|error| self.fail(error))?;
         self.zero_fill(log, end).inspect_err(|error| self.fail(error))?;
-        log.at = Position { offset: end, batch: log.at.batch + 1, ..log.at };
+        log.position = WalPosition { offset: end, batch: log.position.batch + 1, ..log.position };
         let version = self.version();
         let memtable = &version.memtables[0];
         for (change, slot) in changes.into_iter().zip(slots) {
-            memtable.put(Key::new(change.name), slot);
+            memtable.put(RowKey::new(change.key), slot);
         }
         let is_full = memtable.bytes() >= self.settings.memtable_bytes;
         if is_full || memtable.segments() > SEGMENTS_MAX {
             self.close_memtable(log);
-            self.duties.wait_for_room(self, CLOSED_MAX)?;
+            self.maintenance_signal.wait_for_flush(self, IMMUTABLE_MEMTABLES_MAX)?;
         }
         Ok(())
     }
 
-    /// Lays the file out behind a batch that has made it longer. The next syncs then write no metadata, and take a third less time.
-    /// Large batches gain nothing by that, and would write everything twice.
-    fn zero_fill(&self, log: &mut Log, end: u64) -> Result<()> {
+    /// Preallocates the file after a batch that extended it. The next syncs then write no metadata
+    /// and take a third less time. Large batches skip this, because they would gain nothing and
+    /// write everything twice.
+    fn zero_fill(&self, log: &mut WalWriter, end: u64) -> EngineResult<()> {
         let step = self.settings.segment_bytes / ZERO_FILL_STEPS;
-        if end <= log.file_bytes || end - log.at.offset > step / 4 {
+        if end <= log.file_bytes || end - log.position.offset > step / 4 {
             return Ok(());
         }
         log.file_bytes = end + step;
         match log.segment.write_zeros(end..log.file_bytes) {
-            Err(error) if error.is_full => Ok(()), // the batch itself has found room
+            Err(error) if error.is_full => Ok(()), // the batch itself was written
             written => written,
         }
     }
 
-    /// Ends the segment that is being written, so that it can be given back once the memtables are written out.
-    pub fn end_segment(&self) -> Result<()> {
+    /// Closes the current segment, so that it can be reclaimed once the memtables are flushed.
+    pub fn end_segment(&self) -> EngineResult<()> {
         let mut log = self.log()?;
         self.begin_segment(&mut log).inspect_err(|error| self.fail(error))?;
         self.begin_memtable(&log);
         Ok(())
     }
 
-    /// The log goes on in another file.
-    fn begin_segment(&self, log: &mut Log) -> Result<()> {
+    /// Switches the WAL to a new segment.
+    fn begin_segment(&self, log: &mut WalWriter) -> EngineResult<()> {
         log.segment.sync()?;
-        self.synced.fetch_max(log.at.batch, Ordering::AcqRel);
-        self.keys.lock().finish(log.at.batch)?;
-        log.segment.close(log.at.offset);
+        self.synced.fetch_max(log.position.batch, Ordering::AcqRel);
+        self.keys.lock().finish(log.position.batch)?;
+        log.segment.close(log.position.offset);
         let number = log.segment.number + 1;
-        let spare = self.spare.lock().pop();
-        log.segment = create_segment(&*self.folder, number, self.salt, spare)?;
-        let keys = KeyLog::create(&*self.folder, &log.segment, log.at.batch)?;
+        let spare_segments = self.spare_segments.lock().pop();
+        log.segment = create_segment(&*self.dir, number, self.salt, spare_segments)?;
+        let keys = KeyLog::create(&*self.dir, &log.segment, log.position.batch)?;
         *self.keys.lock() = keys;
         log.file_bytes = log.segment.bytes()?;
-        log.at = Position { segment: number, offset: 0, batch: log.at.batch };
-        self.version().memtables[0].begin(log.segment.clone());
+        log.position = WalPosition { segment: number, offset: 0, batch: log.position.batch };
+        self.version().memtables[0].add_segment(log.segment.clone());
         self.change(|version| {
             Arc::make_mut(&mut version.segments).insert(number, log.segment.clone());
         });
         Ok(())
     }
 
-    /// From here on rows go to another memtable.
-    pub fn close_memtable(&self, log: &Log) {
+    /// Switches to a new memtable unless the current one is empty.
+    pub fn close_memtable(&self, log: &WalWriter) {
         if self.version().memtables[0].len() > 0 {
             self.begin_memtable(log);
         }
     }
 
-    fn begin_memtable(&self, log: &Log) {
-        self.version().memtables[0].close(log.at);
-        self.change(|version| version.memtables.insert(0, Memtable::of(log.segment.clone())));
-        self.duties.wake();
+    fn begin_memtable(&self, log: &WalWriter) {
+        self.version().memtables[0].close(log.position);
+        self.change(|version| version.memtables.insert(0, Memtable::new(log.segment.clone())));
+        self.maintenance_signal.wake();
     }
 
-    pub fn sync(&self) -> Result<()> {
+    pub fn sync(&self) -> EngineResult<()> {
         let log = self.log()?;
-        let (segment, batch) = (log.segment.clone(), log.at.batch);
+        let (segment, batch) = (log.segment.clone(), log.position.batch);
         drop(log);
         segment.sync()?; // earlier ones were synced when they were full
         self.synced.fetch_max(batch, Ordering::AcqRel);
@@ -507,29 +530,30 @@ impl Core {
         Ok(())
     }
 
-    fn change(&self, change: impl FnOnce(&mut Version)) {
+    fn change(&self, change: impl FnOnce(&mut EngineVersion)) {
         let mut current = self.version.write();
-        let mut next = Version::clone(&current);
+        let mut next = EngineVersion::clone(&current);
         change(&mut next);
         *current = Arc::new(next);
     }
 
-    /// Changes tables, or what is kept of the log: first on the disk, then for reads.
-    pub fn install(&self, change: impl Fn(&mut Version)) -> Result<()> {
+    /// Applies a change of tables or segments, first to the manifest and then to the current
+    /// version.
+    pub fn install(&self, change: impl Fn(&mut EngineVersion)) -> EngineResult<()> {
         let mut manifest = self.manifest.lock();
-        let mut next = Version::clone(&self.version());
+        let mut next = EngineVersion::clone(&self.version());
         change(&mut next);
         let found = self.shared.found.load(Ordering::Acquire);
-        let older = next.segments.range(..next.in_tables.segment).map(|(number, segment)| {
-            (*number, segment.end().expect("it is full"), segment.condition())
+        let older = next.segments.range(..next.flushed_until.segment).map(|(number, segment)| {
+            (*number, segment.end().expect("the segment is closed"), segment.condition())
         });
         let tables: Vec<_> =
             next.tables.iter().map(|table| (table.number, table.holes())).collect();
         let holes = tables.iter().flat_map(|(_, holes)| holes).map(|hole| hole.damage.id);
-        let written = Manifest {
+        let written = EngineManifest {
             salt: self.salt,
             generation: manifest.generation + 1,
-            replay_from: next.in_tables,
+            replay_from: next.flushed_until,
             resolved: holes.filter(|id| next.resolved.contains(id)).collect(),
             tables,
             next_table: self.next_table.load(Ordering::Relaxed),
@@ -537,7 +561,7 @@ impl Core {
             damaged_rows: self.shared.damaged_rows.lock().values().cloned().collect(),
             lost: manifest.lost.clone(),
         };
-        written.write(&*self.folder)?;
+        written.write(&*self.dir)?;
         *manifest = written;
         self.damage_saved.store(found, Ordering::Release);
         self.change(change);
@@ -545,21 +569,21 @@ impl Core {
     }
 }
 
-/// An empty segment: a new file, or one that is used anew.
+/// Creates an empty segment from a new or recycled file.
 fn create_segment(
-    folder: &dyn Folder,
+    dir: &dyn EngineDir,
     number: u32,
     salt: u64,
-    spare: Option<String>,
-) -> Result<Arc<Segment>> {
+    spare_segments: Option<String>,
+) -> EngineResult<Arc<Segment>> {
     let name = Segment::name(number);
-    let file = match spare {
-        Some(spare) => match folder.rename(&spare, &name) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => folder.create(&name),
-            renamed => renamed.and_then(|()| folder.open(&name)),
+    let file = match spare_segments {
+        Some(spare_segments) => match dir.rename(&spare_segments, &name) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => dir.create(&name),
+            renamed => renamed.and_then(|()| dir.open(&name)),
         },
-        None => folder.create(&name),
+        None => dir.create(&name),
     };
-    let file = file.and_then(|file| folder.sync().map(|()| file));
-    Ok(Arc::new(Segment::new(number, salt, file.map_err(cannot(format!("begin {name}")))?)))
+    let file = file.and_then(|file| dir.sync().map(|()| file));
+    Ok(Arc::new(Segment::new(number, salt, file.map_err(io_error(format!("create {name}")))?)))
 }

@@ -1,6 +1,6 @@
-//! What the engine asks of a file system.
+//! The file system interface of the engine.
 //!
-//! [`Directory`] is a real one. [`MemoryFs`](crate::MemoryFs) simulates crashes and corruption.
+//! [`OsDirectory`] is a real one. [`MemoryFs`](crate::MemoryFs) simulates crashes and corruption.
 
 use std::{
     fs,
@@ -11,42 +11,42 @@ use std::{
     sync::Arc,
 };
 
-/// A folder that belongs to one engine.
-pub trait Folder: Send + Sync {
-    /// The names of all files.
+/// A directory that is used by one engine.
+pub trait EngineDir: Send + Sync {
+    /// Lists the names of all files.
     ///
     /// # Errors
-    /// The system's.
+    /// The I/O operation failed.
     fn names(&self) -> io::Result<Vec<String>>;
 
-    /// An empty file, in place of one that may be there.
+    /// Creates an empty file, replacing any existing one.
     ///
     /// # Errors
-    /// The system's.
-    fn create(&self, name: &str) -> io::Result<Arc<dyn File>>;
+    /// The I/O operation failed.
+    fn create(&self, name: &str) -> io::Result<Arc<dyn EngineFile>>;
 
-    /// A file that is there.
+    /// Opens an existing file.
     ///
     /// # Errors
-    /// The system's.
-    fn open(&self, name: &str) -> io::Result<Arc<dyn File>>;
+    /// The I/O operation failed.
+    fn open(&self, name: &str) -> io::Result<Arc<dyn EngineFile>>;
 
-    /// Gives a file another name, in place of one that may have it. Who has opened either keeps it.
+    /// Renames a file, replacing any existing one. Open handles remain valid.
     ///
     /// # Errors
-    /// The system's.
+    /// The I/O operation failed.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file. Who has opened it keeps it.
+    /// Removes a file. Open handles remain valid.
     ///
     /// # Errors
-    /// The system's.
+    /// The I/O operation failed.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes sure that the names are as they are now after a crash, too.
+    /// Makes the current directory entries durable.
     ///
     /// # Errors
-    /// The system's.
+    /// The I/O operation failed.
     fn sync(&self) -> io::Result<()>;
 
     /// Returns the checksum salt for a new store. It must be unpredictable, so that a stored value
@@ -56,37 +56,37 @@ pub trait Folder: Send + Sync {
     }
 }
 
-/// An open file. Bytes are read and written at places, so threads can share it.
-pub trait File: Send + Sync {
-    /// Fills the buffer from this place on.
+/// An open file. All I/O is positional, so threads can share it.
+pub trait EngineFile: Send + Sync {
+    /// Fills the buffer with the bytes at `offset`.
     ///
     /// # Errors
-    /// The system's; the file ends before the buffer is full.
+    /// The read failed, or the file ends before the buffer is full.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Writes all of it from this place on.
+    /// Writes all of `bytes` at `offset`.
     ///
     /// # Errors
-    /// The system's.
+    /// The write failed.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// How many bytes it has.
+    /// Returns the length of the file.
     ///
     /// # Errors
-    /// The system's.
+    /// The I/O operation failed.
     fn bytes(&self) -> io::Result<u64>;
 
-    /// What was written before is on stable storage when this returns.
+    /// Makes all previous writes durable.
     ///
     /// # Errors
-    /// The system's. Whether it is there nobody knows then.
+    /// The sync failed, and the durability of the writes is unknown.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// Stands in for a file that is missing or cannot be opened. It is empty and cannot be written.
-struct Missing;
+/// A placeholder for a file that is missing or cannot be opened. All reads and writes fail.
+struct MissingFile;
 
-impl File for Missing {
+impl EngineFile for MissingFile {
     fn read_at(&self, _: &mut [u8], _: u64) -> io::Result<()> {
         Err(io::Error::other("the file is missing"))
     }
@@ -105,24 +105,27 @@ impl File for Missing {
 }
 
 /// Returns a file on which every read fails.
-pub(crate) fn missing() -> Arc<dyn File> {
-    Arc::new(Missing)
+pub(crate) fn missing() -> Arc<dyn EngineFile> {
+    Arc::new(MissingFile)
 }
 
 /// Opens a file, or returns [`missing`] if the file is lost.
 ///
 /// # Errors
 /// The cause is not the medium but, for example, permissions or the limit on open files.
-pub(crate) fn open_or_missing(folder: &dyn Folder, name: &str) -> crate::Result<Arc<dyn File>> {
+pub(crate) fn open_or_missing(
+    dir: &dyn EngineDir,
+    name: &str,
+) -> crate::EngineResult<Arc<dyn EngineFile>> {
     /// `EIO`, and Linux's `EBADMSG` and `EUCLEAN`, with which file systems report corruption.
     const MEDIA_ERRORS: [i32; 3] = [5, 74, 117];
     let is_lost = |error: &io::Error| {
         error.kind() == io::ErrorKind::NotFound
             || error.raw_os_error().is_some_and(|code| MEDIA_ERRORS.contains(&code))
     };
-    match folder.open(name) {
+    match dir.open(name) {
         Err(error) if is_lost(&error) => Ok(missing()),
-        opened => opened.map_err(crate::cannot(format!("open {name}"))),
+        opened => opened.map_err(crate::io_error(format!("open {name}"))),
     }
 }
 
@@ -132,7 +135,7 @@ pub(crate) fn open_or_missing(folder: &dyn Folder, name: &str) -> crate::Result<
 /// # Errors
 /// A description of the fault.
 pub(crate) fn read_checked(
-    file: &dyn File,
+    file: &dyn EngineFile,
     buffer: &mut [u8],
     offset: u64,
     is_valid: impl Fn(&[u8]) -> bool,
@@ -149,8 +152,8 @@ pub(crate) fn number_in(name: &str, prefix: &str) -> Option<u32> {
 
 /// Reads a file through a buffer. Unreadable sectors read as zeros, which the caller's checksums
 /// detect.
-pub(crate) struct Reader<'a> {
-    file: &'a dyn File,
+pub(crate) struct BufferedReader<'a> {
+    file: &'a dyn EngineFile,
     /// The length of the file; 0 if it is missing.
     pub bytes: u64,
     /// The end of the last sector that could not be read; 0 if there was none.
@@ -159,13 +162,13 @@ pub(crate) struct Reader<'a> {
     window: Vec<u8>,
 }
 
-impl Reader<'_> {
+impl BufferedReader<'_> {
     const WINDOW_BYTES: u64 = 128 << 10;
     const SECTOR_BYTES: u64 = crate::memory_fs::SECTOR_BYTES as u64;
 
-    pub fn of(file: &dyn File) -> Reader<'_> {
+    pub fn new(file: &dyn EngineFile) -> BufferedReader<'_> {
         let bytes = file.bytes().unwrap_or(0);
-        Reader { file, bytes, unreadable_until: 0, start: 0, window: Vec::new() }
+        BufferedReader { file, bytes, unreadable_until: 0, start: 0, window: Vec::new() }
     }
 
     /// Returns `length` bytes at an offset, or `None` if the file ends earlier.
@@ -190,34 +193,34 @@ impl Reader<'_> {
     }
 }
 
-/// A folder of the system.
-pub struct Directory(PathBuf);
+/// A directory in the operating system's file system.
+pub struct OsDirectory(PathBuf);
 
-impl Directory {
-    /// The folder at a path. It is made if it is not there.
+impl OsDirectory {
+    /// Opens the directory at `path`, creating it if necessary.
     ///
     /// # Errors
-    /// The system's.
-    pub fn at(path: impl Into<PathBuf>) -> io::Result<Arc<dyn Folder>> {
+    /// The directory cannot be created.
+    pub fn create_at(path: impl Into<PathBuf>) -> io::Result<Arc<dyn EngineDir>> {
         let path = path.into();
         fs::create_dir_all(&path)?;
-        Ok(Arc::new(Directory(path)))
+        Ok(Arc::new(OsDirectory(path)))
     }
 }
 
-impl Folder for Directory {
+impl EngineDir for OsDirectory {
     fn names(&self) -> io::Result<Vec<String>> {
         let names = fs::read_dir(&self.0)?;
         names.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     }
 
-    fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
+    fn create(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
         let mut options = fs::File::options();
         options.read(true).write(true).create(true).truncate(true);
         Ok(Arc::new(options.open(self.0.join(name))?))
     }
 
-    fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
+    fn open(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
         Ok(Arc::new(fs::File::options().read(true).write(true).open(self.0.join(name))?))
     }
 
@@ -234,7 +237,7 @@ impl Folder for Directory {
     }
 }
 
-impl File for fs::File {
+impl EngineFile for fs::File {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.read_exact_at(buffer, offset)
     }

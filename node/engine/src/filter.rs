@@ -1,7 +1,8 @@
-//! Which rows a table certainly does not have: a Bloom filter in blocks of a cache line.
+//! A cache-line-blocked Bloom filter of a table's keys.
 //!
-//! (Putze, Sanders, Singler: *Cache-, Hash- and Space-Efficient Bloom Filters*, 2007, section 3.) A row sets six bits of one line of 512. With
-//! twelve bits per row about one absent row in a hundred is taken for present.
+//! Each key sets six bits in one 512-bit line. With twelve bits per key, the false positive rate is
+//! about 1 %. See Putze, Sanders and Singler, *Cache-, Hash- and Space-Efficient Bloom Filters*,
+//! 2007, section 3.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -12,20 +13,20 @@ const PROBES: u32 = 6;
 /// Bits of a hash that choose one of the 512 bits of a line.
 const PROBE_BITS: u32 = 9;
 
-pub(crate) struct Filter(Bytes);
+pub(crate) struct BloomFilter(Bytes);
 
-/// A filter that is being filled.
-pub(crate) struct FilterWriter(Vec<u8>);
+/// A Bloom filter under construction.
+pub(crate) struct BloomFilterWriter(Vec<u8>);
 
-impl FilterWriter {
-    /// For so many rows at most.
-    pub fn for_rows(rows: u64) -> FilterWriter {
+impl BloomFilterWriter {
+    /// Creates a filter sized for at most `rows` rows.
+    pub fn for_rows(rows: u64) -> BloomFilterWriter {
         let lines = (rows * BITS_PER_ROW).div_ceil(8 * LINE_BYTES as u64).max(1);
-        FilterWriter(vec![0; lines as usize * LINE_BYTES])
+        BloomFilterWriter(vec![0; lines as usize * LINE_BYTES])
     }
 
-    pub fn add(&mut self, name: &[u8]) {
-        let (line, bits) = place(name, self.0.len());
+    pub fn add(&mut self, key: &[u8]) {
+        let (line, bits) = bit_positions(key, self.0.len());
         for bit in bits {
             self.0[line + bit / 8] |= 1 << (bit % 8);
         }
@@ -36,24 +37,25 @@ impl FilterWriter {
     }
 }
 
-impl Filter {
-    pub fn of(bytes: Bytes) -> Option<Filter> {
-        (!bytes.is_empty() && bytes.len().is_multiple_of(LINE_BYTES)).then_some(Filter(bytes))
+impl BloomFilter {
+    pub fn from_bytes(bytes: Bytes) -> Option<BloomFilter> {
+        (!bytes.is_empty() && bytes.len().is_multiple_of(LINE_BYTES)).then_some(BloomFilter(bytes))
     }
 
     pub fn bytes(&self) -> Bytes {
         self.0.clone()
     }
 
-    pub fn may_have(&self, name: &[u8]) -> bool {
-        let (line, mut bits) = place(name, self.0.len());
+    pub fn may_contain(&self, key: &[u8]) -> bool {
+        let (line, mut bits) = bit_positions(key, self.0.len());
         bits.all(|bit| self.0[line + bit / 8] & 1 << (bit % 8) != 0)
     }
 }
 
-/// Where a row's line begins, and its bits in there. The line comes from the upper bits of the hash, the others from the lower ones.
-fn place(name: &[u8], bytes: usize) -> (usize, impl Iterator<Item = usize>) {
-    let hash = xxh3_64(name);
+/// Returns the offset of a key's line, from the upper hash bits, and its bit positions in that
+/// line, from the lower ones.
+fn bit_positions(key: &[u8], bytes: usize) -> (usize, impl Iterator<Item = usize>) {
+    let hash = xxh3_64(key);
     let lines = (bytes / LINE_BYTES) as u128;
     let line = ((u128::from(hash) * lines) >> 64) as usize;
     let bits = (0..PROBES).map(move |probe| (hash >> (probe * PROBE_BITS)) as usize % 512);
@@ -65,13 +67,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_is_found_and_little_else() {
-        let name = |number: u32| number.to_be_bytes();
-        let mut writer = FilterWriter::for_rows(10_000);
-        (0..10_000).for_each(|number| writer.add(&name(number)));
-        let filter = Filter::of(writer.finish()).expect("whole lines");
-        assert!((0..10_000).all(|number| filter.may_have(&name(number))));
-        let wrong = (10_000..110_000).filter(|number| filter.may_have(&name(*number))).count();
-        assert!(wrong < 2000, "{wrong} of 100,000");
+    fn filter_has_no_false_negatives_and_few_false_positives() {
+        let key = |number: u32| number.to_be_bytes();
+        let mut writer = BloomFilterWriter::for_rows(10_000);
+        (0..10_000).for_each(|number| writer.add(&key(number)));
+        let filter = BloomFilter::from_bytes(writer.finish()).expect("whole lines");
+        assert!((0..10_000).all(|number| filter.may_contain(&key(number))));
+        let false_positives =
+            (10_000..110_000).filter(|number| filter.may_contain(&key(*number))).count();
+        assert!(false_positives < 2000, "{false_positives} of 100,000");
     }
 }

@@ -1,101 +1,101 @@
-//! The name of a row, and what is known of it.
+//! Row keys, stored values and their encoding.
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The name of a row. Its first bytes lie in the name itself, so that most comparisons need not follow a pointer.
+/// The key of a row. Its first bytes are stored inline, so most comparisons need no pointer access.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Key {
-    /// The first 16 bytes, filled up with zeros.
+pub(crate) struct RowKey {
+    /// The first 16 bytes, padded with zeros.
     head: u128,
-    name: Box<[u8]>,
+    bytes: Box<[u8]>,
 }
 
-impl Key {
-    pub fn new(name: impl Into<Box<[u8]>>) -> Key {
-        let name = name.into();
+impl RowKey {
+    pub fn new(bytes: impl Into<Box<[u8]>>) -> RowKey {
+        let bytes = bytes.into();
         let mut first = [0; size_of::<u128>()];
-        let known = name.len().min(first.len());
-        first[..known].copy_from_slice(&name[..known]);
-        Key { head: u128::from_be_bytes(first), name }
+        let known = bytes.len().min(first.len());
+        first[..known].copy_from_slice(&bytes[..known]);
+        RowKey { head: u128::from_be_bytes(first), bytes }
     }
 
-    pub fn name(&self) -> &[u8] {
-        &self.name
-    }
-}
-
-impl Ord for Key {
-    fn cmp(&self, other: &Key) -> std::cmp::Ordering {
-        self.head.cmp(&other.head).then_with(|| self.name.cmp(&other.name))
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
     }
 }
 
-impl PartialOrd for Key {
-    fn partial_cmp(&self, other: &Key) -> Option<std::cmp::Ordering> {
+impl Ord for RowKey {
+    fn cmp(&self, other: &RowKey) -> std::cmp::Ordering {
+        self.head.cmp(&other.head).then_with(|| self.bytes.cmp(&other.bytes))
+    }
+}
+
+impl PartialOrd for RowKey {
+    fn partial_cmp(&self, other: &RowKey) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-/// What the newest change of a row has made of it.
+/// The latest version of a row in a memtable or table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Slot {
-    /// It was removed.
-    Gone,
-    /// A short value, of [`BESIDE_BYTES_MAX`] at most.
-    Beside(Box<[u8]>),
-    /// A value that lies in the log.
-    Apart(Place),
+pub(crate) enum StoredValue {
+    /// The row was removed.
+    Tombstone,
+    /// A value of at most [`INLINE_BYTES_MAX`] bytes.
+    Inline(Box<[u8]>),
+    /// A longer value that is stored in the WAL.
+    Separated(ValuePointer),
 }
 
-/// Longer values stay in the log. Shorter ones would hardly be shorter as a place.
-pub(crate) const BESIDE_BYTES_MAX: usize = 64;
+/// The maximum size of an inline value. A pointer to such a value would save little space.
+pub(crate) const INLINE_BYTES_MAX: usize = 64;
 
-/// Where a value lies in the log.
+/// The location and checksum of a value in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct ValuePointer {
     pub segment: u32,
     pub offset: u32,
     pub length: u32,
     pub checksum: u32,
 }
 
-impl Place {
+impl ValuePointer {
     pub fn checksum_of(value: &[u8]) -> u32 {
         xxh3_64(value) as u32
     }
 
     /// Returns true if the bytes are the value that was written here.
     pub fn matches(&self, value: &[u8]) -> bool {
-        Place::checksum_of(value) == self.checksum
+        ValuePointer::checksum_of(value) == self.checksum
     }
 }
 
-/// The encoded size of a [`Place`].
-const PLACE_BYTES: usize = 16;
+/// The encoded size of a [`ValuePointer`].
+const POINTER_BYTES: usize = 16;
 
 /// Returns the encoded size of a row whose value, if any, has the given length.
-pub(crate) fn row_bytes(name_bytes: usize, value_bytes: Option<usize>) -> usize {
-    let slot = |bytes| if bytes <= BESIDE_BYTES_MAX { 1 + bytes } else { PLACE_BYTES };
-    2 + name_bytes + 1 + value_bytes.map_or(0, slot)
+pub(crate) fn row_bytes(key_bytes: usize, value_bytes: Option<usize>) -> usize {
+    let slot = |bytes| if bytes <= INLINE_BYTES_MAX { 1 + bytes } else { POINTER_BYTES };
+    2 + key_bytes + 1 + value_bytes.map_or(0, slot)
 }
 
 /// Appends a row in the encoding that table blocks and WAL directories share.
 ///
 /// ```text
-///   length of the name u16 | name | 0: removed
+///   length of the key u16  | key  | 0: removed
 ///                                   1: length u8, value
 ///                                   2: segment u32, offset u32, length u32, checksum u32
 /// ```
-pub(crate) fn encode_row(name: &[u8], slot: &Slot, out: &mut Vec<u8>) {
-    out.extend_from_slice(&(name.len() as u16).to_le_bytes());
-    out.extend_from_slice(name);
+pub(crate) fn encode_row(key: &[u8], slot: &StoredValue, out: &mut Vec<u8>) {
+    out.extend_from_slice(&(key.len() as u16).to_le_bytes());
+    out.extend_from_slice(key);
     match slot {
-        Slot::Gone => out.push(0),
-        Slot::Beside(value) => {
+        StoredValue::Tombstone => out.push(0),
+        StoredValue::Inline(value) => {
             out.extend_from_slice(&[1, value.len() as u8]);
             out.extend_from_slice(value);
         }
-        Slot::Apart(Place { segment, offset, length, checksum }) => {
+        StoredValue::Separated(ValuePointer { segment, offset, length, checksum }) => {
             out.push(2);
             for number in [segment, offset, length, checksum] {
                 out.extend_from_slice(&number.to_le_bytes());
@@ -104,26 +104,26 @@ pub(crate) fn encode_row(name: &[u8], slot: &Slot, out: &mut Vec<u8>) {
     }
 }
 
-/// Splits an encoded row into its name and the remaining bytes. The caller has verified the
+/// Splits an encoded row into its key and the remaining bytes. The caller has verified the
 /// checksum.
-pub(crate) fn split_name(row: &[u8]) -> (&[u8], &[u8]) {
+pub(crate) fn split_key(row: &[u8]) -> (&[u8], &[u8]) {
     row[2..].split_at(usize::from(u16::from_le_bytes([row[0], row[1]])))
 }
 
 /// Decodes a row, and returns the bytes that follow it. The caller has verified the checksum.
-pub(crate) fn decode_row(row: &[u8]) -> (&[u8], Slot, &[u8]) {
-    let (name, slot) = split_name(row);
+pub(crate) fn decode_row(row: &[u8]) -> (&[u8], StoredValue, &[u8]) {
+    let (key, slot) = split_key(row);
     let number = |at: usize| u32::from_le_bytes(slot[at..at + 4].try_into().expect("four bytes"));
     match slot[0] {
-        0 => (name, Slot::Gone, &slot[1..]),
+        0 => (key, StoredValue::Tombstone, &slot[1..]),
         1 => {
             let (value, rest) = slot[2..].split_at(usize::from(slot[1]));
-            (name, Slot::Beside(value.into()), rest)
+            (key, StoredValue::Inline(value.into()), rest)
         }
         _ => {
             let [segment, offset, length, checksum] = [1, 5, 9, 13].map(number);
-            let place = Place { segment, offset, length, checksum };
-            (name, Slot::Apart(place), &slot[1 + PLACE_BYTES..])
+            let pointer = ValuePointer { segment, offset, length, checksum };
+            (key, StoredValue::Separated(pointer), &slot[1 + POINTER_BYTES..])
         }
     }
 }
@@ -132,16 +132,15 @@ pub(crate) fn decode_row(row: &[u8]) -> (&[u8], Slot, &[u8]) {
 mod tests {
     use super::*;
 
-    /// Keys are ordered as their names are.
     #[test]
-    fn the_head_changes_no_order() {
+    fn inline_prefix_preserves_byte_order() {
         let long = [&[7; 16][..], b"a"].concat();
         let names: [&[u8]; 9] =
             [b"", b"\0", b"\0\0", b"\0\x01", b"a", b"a\0", b"a\0\0b", &[7; 16], &long];
         for one in names {
             for other in names {
                 assert_eq!(
-                    Key::new(one).cmp(&Key::new(other)),
+                    RowKey::new(one).cmp(&RowKey::new(other)),
                     one.cmp(other),
                     "{one:?} {other:?}"
                 );

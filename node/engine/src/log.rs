@@ -31,27 +31,28 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    Change, EngineError, File, Folder, Result, cannot,
+    EngineDir, EngineError, EngineFile, EngineResult, RowChange,
     damage::correct_bit,
-    files::{Reader, read_checked},
-    key::{BESIDE_BYTES_MAX, Key, Place, Slot, decode_row, encode_row, row_bytes},
+    files::{BufferedReader, read_checked},
+    io_error,
+    key::{INLINE_BYTES_MAX, RowKey, StoredValue, ValuePointer, decode_row, encode_row, row_bytes},
 };
 
-/// A file of the log.
+/// One file of the WAL.
 pub(crate) struct Segment {
     pub number: u32,
-    pub file: Arc<dyn File>,
+    pub file: Arc<dyn EngineFile>,
     seed: u64,
-    /// Why a sync has failed. The system says so once, to whoever asks first, and not to the next one.
+    /// The first sync error. It is retained because the OS reports it only once.
     failed: Mutex<Option<EngineError>>,
-    /// Where its batches end, once the log goes on elsewhere.
+    /// The end offset of its batches, set when the segment is closed.
     end: OnceLock<u64>,
-    condition: Mutex<Condition>,
+    condition: Mutex<SegmentCondition>,
 }
 
 /// The worst fault found in a segment. It decides what happens to the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Condition {
+pub(crate) enum SegmentCondition {
     /// The file is recycled when it is no longer needed.
     Intact,
     /// The live values are moved out, and the file is kept for a while as `damaged-log-N`.
@@ -60,9 +61,9 @@ pub(crate) enum Condition {
     Unreplayed,
 }
 
-/// A place between two batches.
+/// A position in the WAL between two batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Position {
+pub(crate) struct WalPosition {
     pub segment: u32,
     pub offset: u64,
     /// The number of the last batch before it.
@@ -71,14 +72,14 @@ pub(crate) struct Position {
 
 /// The two files that hold a segment's headers and directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Source {
-    Log,
+pub(crate) enum SegmentFile {
+    WalWriter,
     Keys,
 }
 
 /// The type of a record, stored as the last byte of the magic number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum WalRecordKind {
     Batch = b'B' as isize,
     /// A marker: the log is synced up to `synced`.
     Synced = b'S' as isize,
@@ -88,8 +89,8 @@ pub(crate) enum Kind {
 
 /// The header of a batch, or a marker.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Header {
-    pub kind: Kind,
+pub(crate) struct WalHeader {
+    pub kind: WalRecordKind,
     offset: u32,
     directory_bytes: u32,
     value_bytes: u32,
@@ -104,10 +105,10 @@ const HEADER_BYTES: usize = 48;
 const CHECKSUM_AT: usize = 40;
 pub(crate) const ALIGNMENT: u64 = 8;
 
-/// So much is written at a time.
-const PIECE_BYTES: usize = 1 << 20;
+/// The buffer size for writing a large batch.
+const WRITE_CHUNK_BYTES: usize = 1 << 20;
 
-impl Header {
+impl WalHeader {
     fn encode(&self, seed: u64) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..3].copy_from_slice(&MAGIC);
@@ -123,17 +124,18 @@ impl Header {
 
     /// Returns the seed with which the bytes are a valid header.
     fn seed_of(bytes: &[u8]) -> Option<u64> {
-        let seed = || xxh3_64(&bytes[..CHECKSUM_AT]) ^ long_at(bytes, CHECKSUM_AT);
+        let seed = || xxh3_64(&bytes[..CHECKSUM_AT]) ^ u64_at(bytes, CHECKSUM_AT);
         bytes.starts_with(&MAGIC).then(seed)
     }
 
-    fn decode(bytes: &[u8], seed: u64) -> Option<Header> {
-        Header::seed_of(bytes).filter(|found| *found == seed)?;
-        let mut kinds = [Kind::Batch, Kind::Synced, Kind::End].into_iter();
+    fn decode(bytes: &[u8], seed: u64) -> Option<WalHeader> {
+        WalHeader::seed_of(bytes).filter(|found| *found == seed)?;
+        let mut kinds =
+            [WalRecordKind::Batch, WalRecordKind::Synced, WalRecordKind::End].into_iter();
         let kind = kinds.find(|kind| *kind as u8 == bytes[3])?;
-        let [offset, directory_bytes, value_bytes] = [4, 8, 12].map(|at| long_at(bytes, at) as u32);
-        let [number, synced, directory_checksum] = [16, 24, 32].map(|at| long_at(bytes, at));
-        Some(Header {
+        let [offset, directory_bytes, value_bytes] = [4, 8, 12].map(|at| u64_at(bytes, at) as u32);
+        let [number, synced, directory_checksum] = [16, 24, 32].map(|at| u64_at(bytes, at));
+        Some(WalHeader {
             kind,
             offset,
             directory_bytes,
@@ -145,24 +147,29 @@ impl Header {
     }
 
     /// Returns the size of the record in one of the two files, without padding.
-    fn bytes(&self, source: Source) -> u64 {
-        let values = if source == Source::Log { self.value_bytes } else { 0 };
+    fn bytes(&self, source: SegmentFile) -> u64 {
+        let values = if source == SegmentFile::WalWriter { self.value_bytes } else { 0 };
         HEADER_BYTES as u64 + u64::from(self.directory_bytes) + u64::from(values)
     }
 
     /// Returns the offset of the record that follows this one, given this one's offset.
-    pub fn next(&self, source: Source, at: u64) -> u64 {
+    pub fn next(&self, source: SegmentFile, at: u64) -> u64 {
         (at + self.bytes(source)).next_multiple_of(ALIGNMENT)
     }
 
     /// Returns the offset in `log-N` at which the batch ends, without padding.
     pub fn end(&self) -> u64 {
-        u64::from(self.offset) + self.bytes(Source::Log)
+        u64::from(self.offset) + self.bytes(SegmentFile::WalWriter)
     }
 
     /// Reads the directory of the batch whose header is at `at`. Returns `None` if the directory
     /// is corrupt, unless `corrects` is set and the fault is a single bit.
-    pub fn rows(&self, reader: &mut Reader, at: u64, corrects: bool) -> Option<Vec<(Key, Slot)>> {
+    pub fn rows(
+        &self,
+        reader: &mut BufferedReader,
+        at: u64,
+        corrects: bool,
+    ) -> Option<Vec<(RowKey, StoredValue)>> {
         let is_valid = |bytes: &[u8]| xxh3_64(bytes) == self.directory_checksum;
         let mut bytes = reader.get(at + HEADER_BYTES as u64, self.directory_bytes as usize)?;
         let mut corrected;
@@ -173,28 +180,28 @@ impl Header {
         }
         let mut rows = Vec::new();
         while !bytes.is_empty() {
-            let (name, slot, rest) = decode_row(bytes);
-            rows.push((Key::new(name), slot));
+            let (key, slot, rest) = decode_row(bytes);
+            rows.push((RowKey::new(key), slot));
             bytes = rest;
         }
         Some(rows)
     }
 }
 
-fn long_at(bytes: &[u8], at: usize) -> u64 {
+fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
 impl Segment {
-    pub fn new(number: u32, salt: u64, file: Arc<dyn File>) -> Segment {
+    pub fn new(number: u32, salt: u64, file: Arc<dyn EngineFile>) -> Segment {
         let seed = salt.wrapping_add(u64::from(number));
-        let condition = Mutex::new(Condition::Intact);
+        let condition = Mutex::new(SegmentCondition::Intact);
         Segment { number, file, seed, failed: Mutex::default(), end: OnceLock::new(), condition }
     }
 
     /// Recovers the store's salt from the first header in one of the files of segment `number`.
-    pub fn salt_in(file: &dyn File, number: u32) -> Option<u64> {
-        let seed = Header::seed_of(Reader::of(file).get(0, HEADER_BYTES)?)?;
+    pub fn salt_in(file: &dyn EngineFile, number: u32) -> Option<u64> {
+        let seed = WalHeader::seed_of(BufferedReader::new(file).get(0, HEADER_BYTES)?)?;
         Some(seed.wrapping_sub(u64::from(number)))
     }
 
@@ -210,59 +217,61 @@ impl Segment {
         format!("log-{number:010}")
     }
 
-    pub fn condition(&self) -> Condition {
+    pub fn condition(&self) -> SegmentCondition {
         *self.condition.lock()
     }
 
     /// Records a fault. The condition never improves.
-    pub fn degrade(&self, to: Condition) {
+    pub fn degrade(&self, to: SegmentCondition) {
         let mut condition = self.condition.lock();
         *condition = to.max(*condition);
     }
 
-    pub fn sync(&self) -> Result<()> {
+    pub fn sync(&self) -> EngineResult<()> {
         let mut failed = self.failed.lock();
         if failed.is_none() {
-            *failed = self.file.sync().map_err(cannot("sync the log")).err();
+            *failed = self.file.sync().map_err(io_error("sync the write-ahead log")).err();
         }
         failed.clone().map_or(Ok(()), Err)
     }
 
-    /// How long the file is. It may be laid out further than it is used.
-    pub fn bytes(&self) -> Result<u64> {
-        self.file.bytes().map_err(cannot("look at the log"))
+    /// Returns the file length, which may include preallocated space.
+    pub fn bytes(&self) -> EngineResult<u64> {
+        self.file.bytes().map_err(io_error("get the size of a write-ahead log segment"))
     }
 
     /// Reads a long value and verifies its checksum.
     ///
     /// # Errors
     /// A description of the fault.
-    pub fn value(&self, place: Place) -> std::result::Result<Bytes, String> {
-        let mut value = vec![0; place.length as usize];
-        read_checked(&*self.file, &mut value, place.offset.into(), |value| place.matches(value))
-            .inspect_err(|_| self.degrade(Condition::Damaged))?;
+    pub fn value(&self, pointer: ValuePointer) -> std::result::Result<Bytes, String> {
+        let mut value = vec![0; pointer.length as usize];
+        read_checked(&*self.file, &mut value, pointer.offset.into(), |value| {
+            pointer.matches(value)
+        })
+        .inspect_err(|_| self.degrade(SegmentCondition::Damaged))?;
         Ok(value.into())
     }
 
-    /// Writes a batch from an offset on, and queues the copy of its header and directory. Returns
-    /// what each row has become, and where the batch ends.
+    /// Writes a batch at a position and queues the copy of its header and directory. Returns the
+    /// stored value of each row and the end offset of the batch.
     pub fn append(
         &self,
-        at: Position,
+        at: WalPosition,
         synced: u64,
-        changes: &[Change],
+        changes: &[RowChange],
         buffer: &mut Vec<u8>,
         keys: &Mutex<KeyLog>,
-    ) -> Result<(Vec<Slot>, u64)> {
+    ) -> EngineResult<(Vec<StoredValue>, u64)> {
         let values = changes.iter().filter_map(|change| change.value.as_ref());
-        let values = values.filter(|value| value.len() > BESIDE_BYTES_MAX);
+        let values = values.filter(|value| value.len() > INLINE_BYTES_MAX);
         let value_bytes: usize = values.clone().map(Bytes::len).sum();
-        let size = |row: &Change| row_bytes(row.name.len(), row.value.as_ref().map(Bytes::len));
+        let size = |row: &RowChange| row_bytes(row.key.len(), row.value.as_ref().map(Bytes::len));
         let directory_bytes: usize = changes.iter().map(size).sum();
         let length = HEADER_BYTES + directory_bytes + value_bytes;
         if u32::try_from(at.offset + length as u64).is_err() {
             return Err(EngineError::new(format!(
-                "a batch of {length} bytes is too large for the log"
+                "a batch of {length} bytes is too large for the write-ahead log"
             )));
         }
 
@@ -270,22 +279,29 @@ impl Segment {
         buffer.resize(HEADER_BYTES, 0);
         let mut next_value = at.offset as u32 + (HEADER_BYTES + directory_bytes) as u32;
         let mut slots = Vec::with_capacity(changes.len());
-        for Change { name, value } in changes {
+        for RowChange { key, value } in changes {
             let slot = match value {
-                None => Slot::Gone,
-                Some(value) if value.len() <= BESIDE_BYTES_MAX => Slot::Beside(value[..].into()),
+                None => StoredValue::Tombstone,
+                Some(value) if value.len() <= INLINE_BYTES_MAX => {
+                    StoredValue::Inline(value[..].into())
+                }
                 Some(value) => {
                     let (offset, length) = (next_value, value.len() as u32);
                     next_value += length;
-                    let checksum = Place::checksum_of(value);
-                    Slot::Apart(Place { segment: self.number, offset, length, checksum })
+                    let checksum = ValuePointer::checksum_of(value);
+                    StoredValue::Separated(ValuePointer {
+                        segment: self.number,
+                        offset,
+                        length,
+                        checksum,
+                    })
                 }
             };
-            encode_row(name, &slot, buffer);
+            encode_row(key, &slot, buffer);
             slots.push(slot);
         }
-        let header = Header {
-            kind: Kind::Batch,
+        let header = WalHeader {
+            kind: WalRecordKind::Batch,
             offset: at.offset as u32,
             directory_bytes: directory_bytes as u32,
             value_bytes: value_bytes as u32,
@@ -300,40 +316,50 @@ impl Segment {
         let mut write = |bytes: &[u8]| {
             let written = self.file.write_at(bytes, offset);
             offset += bytes.len() as u64;
-            written.map_err(cannot("write to the log"))
+            written.map_err(io_error("write to the write-ahead log"))
         };
         for value in values {
-            if buffer.len() + value.len() > PIECE_BYTES {
+            if buffer.len() + value.len() > WRITE_CHUNK_BYTES {
                 write(buffer)?;
                 buffer.clear();
             }
-            match value.len() > PIECE_BYTES {
+            match value.len() > WRITE_CHUNK_BYTES {
                 true => write(value)?,
                 false => buffer.extend_from_slice(value),
             }
         }
         write(buffer)?;
-        Ok((slots, header.next(Source::Log, at.offset)))
+        Ok((slots, header.next(SegmentFile::WalWriter, at.offset)))
     }
 
-    pub fn write_zeros(&self, range: Range<u64>) -> Result<()> {
+    pub fn write_zeros(&self, range: Range<u64>) -> EngineResult<()> {
         let zeros = vec![0; (range.end - range.start) as usize];
-        self.file.write_at(&zeros, range.start).map_err(cannot("write to the log"))
+        self.file.write_at(&zeros, range.start).map_err(io_error("write to the write-ahead log"))
     }
 
     /// Returns the header at an offset if it is intact.
-    pub fn header(&self, reader: &mut Reader, source: Source, at: u64) -> Option<Header> {
+    pub fn header(
+        &self,
+        reader: &mut BufferedReader,
+        source: SegmentFile,
+        at: u64,
+    ) -> Option<WalHeader> {
         self.decode(reader.get(at, HEADER_BYTES)?, source, at)
     }
 
-    fn decode(&self, bytes: &[u8], source: Source, at: u64) -> Option<Header> {
-        let header = Header::decode(bytes, self.seed)?;
-        (source == Source::Keys || u64::from(header.offset) == at).then_some(header)
+    fn decode(&self, bytes: &[u8], source: SegmentFile, at: u64) -> Option<WalHeader> {
+        let header = WalHeader::decode(bytes, self.seed)?;
+        (source == SegmentFile::Keys || u64::from(header.offset) == at).then_some(header)
     }
 
     /// Returns all headers from an offset to the end of the file, each with its offset. The search
     /// corrects a flipped bit in a header, and steps over any other damage.
-    pub fn headers(&self, reader: &mut Reader, source: Source, from: u64) -> Vec<(Header, u64)> {
+    pub fn headers(
+        &self,
+        reader: &mut BufferedReader,
+        source: SegmentFile,
+        from: u64,
+    ) -> Vec<(WalHeader, u64)> {
         let (mut headers, mut at, mut expected) = (Vec::new(), from, from);
         while let Some(bytes) = reader.get(at, HEADER_BYTES) {
             let mut header = self.decode(bytes, source, at);
@@ -356,14 +382,19 @@ impl Segment {
 }
 
 /// Returns a long value if it is intact.
-pub(crate) fn value_in<'a>(reader: &'a mut Reader, place: Place) -> Option<&'a [u8]> {
-    reader.get(place.offset.into(), place.length as usize).filter(|value| place.matches(value))
+pub(crate) fn read_value<'a>(
+    reader: &'a mut BufferedReader,
+    pointer: ValuePointer,
+) -> Option<&'a [u8]> {
+    reader
+        .get(pointer.offset.into(), pointer.length as usize)
+        .filter(|value| pointer.matches(value))
 }
 
 /// The writer of `keys-N` for the current segment.
 pub(crate) struct KeyLog {
     pub number: u32,
-    file: Arc<dyn File>,
+    file: Arc<dyn EngineFile>,
     seed: u64,
     pending: Vec<u8>,
     /// Bytes in the file.
@@ -383,24 +414,24 @@ impl KeyLog {
 
     /// Creates the file. The name of the segment must be durable already, because replay takes a
     /// `keys-N` without a `log-N` for data loss.
-    pub fn create(folder: &dyn Folder, segment: &Segment, synced: u64) -> Result<KeyLog> {
+    pub fn create(dir: &dyn EngineDir, segment: &Segment, synced: u64) -> EngineResult<KeyLog> {
         let (number, seed) = (segment.number, segment.seed);
         let name = KeyLog::name(number);
-        let file = folder.create(&name).and_then(|file| folder.sync().map(|()| file));
-        let file = file.map_err(cannot(format!("create {name}")))?;
+        let file = dir.create(&name).and_then(|file| dir.sync().map(|()| file));
+        let file = file.map_err(io_error(format!("create {name}")))?;
         let pending = Vec::new();
         Ok(KeyLog { number, file, seed, pending, written: 0, marked: synced, is_synced: true })
     }
 
-    fn push(&mut self, record: &[u8]) -> Result<()> {
+    fn push(&mut self, record: &[u8]) -> EngineResult<()> {
         self.pending.extend_from_slice(record);
         self.pending.resize(self.pending.len().next_multiple_of(ALIGNMENT as usize), 0);
         if self.pending.len() >= Self::PENDING_BYTES_MAX { self.write() } else { Ok(()) }
     }
 
-    fn write(&mut self) -> Result<()> {
+    fn write(&mut self) -> EngineResult<()> {
         let written = self.file.write_at(&self.pending, self.written);
-        match written.map_err(cannot(format_args!("write keys-{:010}", self.number))) {
+        match written.map_err(io_error(format_args!("write keys-{:010}", self.number))) {
             Ok(()) => self.written += self.pending.len() as u64,
             Err(error) if error.is_full => {} // only redundancy is lost
             Err(error) => return Err(error),
@@ -410,8 +441,8 @@ impl KeyLog {
         Ok(())
     }
 
-    fn mark(&mut self, kind: Kind, synced: u64) -> Result<()> {
-        let header = Header {
+    fn mark(&mut self, kind: WalRecordKind, synced: u64) -> EngineResult<()> {
+        let header = WalHeader {
             kind,
             offset: 0,
             directory_bytes: 0,
@@ -427,11 +458,11 @@ impl KeyLog {
 
     /// Writes the pending records and a marker. If there was nothing to write, which means that
     /// the engine is idle, syncs the file instead.
-    pub fn tick(keys: &Mutex<KeyLog>, synced: u64) -> Result<()> {
+    pub fn tick(keys: &Mutex<KeyLog>, synced: u64) -> EngineResult<()> {
         let mut keys = keys.lock();
         if synced > keys.marked || !keys.pending.is_empty() {
             let synced = synced.max(keys.marked);
-            return keys.mark(Kind::Synced, synced);
+            return keys.mark(WalRecordKind::Synced, synced);
         }
         let file = (!std::mem::replace(&mut keys.is_synced, true)).then(|| keys.file.clone());
         drop(keys); // writers do not wait for the sync
@@ -439,17 +470,17 @@ impl KeyLog {
     }
 
     /// Durably records that the segment ends with this batch, which must be synced.
-    pub fn finish(&mut self, last: u64) -> Result<()> {
-        self.mark(Kind::End, last)?;
+    pub fn finish(&mut self, last: u64) -> EngineResult<()> {
+        self.mark(WalRecordKind::End, last)?;
         sync_keys(&*self.file)
     }
 }
 
-fn sync_keys(file: &dyn File) -> Result<()> {
-    file.sync().map_err(cannot("sync the copy of the log's keys"))
+fn sync_keys(file: &dyn EngineFile) -> EngineResult<()> {
+    file.sync().map_err(io_error("sync the key copy of the write-ahead log"))
 }
 
-/// Bytes that a row with a long value takes in the log.
-pub(crate) fn in_log(name_bytes: usize, value_bytes: u32) -> u64 {
-    row_bytes(name_bytes, Some(value_bytes as usize)) as u64 + u64::from(value_bytes)
+/// Returns the number of bytes that a row with a long value takes in the WAL.
+pub(crate) fn wal_bytes(key_bytes: usize, value_bytes: u32) -> u64 {
+    row_bytes(key_bytes, Some(value_bytes as usize)) as u64 + u64::from(value_bytes)
 }

@@ -1,8 +1,7 @@
-//! What an engine does beside reading and writing: memtables become tables, tables become fewer, and segments of the log that hold
-//! little of use are given back.
+//! Background maintenance: memtable flushes, compaction, and garbage collection of WAL segments.
 //!
-//! Each step makes files, notes them in the manifest, and only then lets go of the old ones. Whoever still reads those keeps them
-//! open.
+//! Each step creates files, records them in the manifest, and only then releases the old ones.
+//! Readers that still use the old files keep them open.
 
 use std::{
     collections::BTreeMap,
@@ -16,46 +15,46 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
 use crate::{
-    Change, EngineError, Result,
-    damage::set_aside,
-    engine::Core,
-    files::Reader,
-    key::{Key, Slot},
-    log::{Condition, KeyLog, Position, Segment, Source, value_in},
-    merge::Merged,
+    EngineError, EngineResult, RowChange,
+    damage::quarantine_file,
+    engine::EngineCore,
+    files::BufferedReader,
+    key::{RowKey, StoredValue},
+    log::{KeyLog, Segment, SegmentCondition, SegmentFile, WalPosition, read_value},
+    merge::MergeIterator,
     recovery::keep_unreplayed,
-    table::{Table, write_table},
-    version::{Version, memtable_rows},
+    table::{SsTable, write_table},
+    version::{EngineVersion, memtable_rows},
 };
 
-/// The interval at which the flush thread calls [`Core::tick`].
+/// The interval at which the flush thread calls [`EngineCore::tick`].
 const TICK: Duration = Duration::from_millis(250);
 
-/// What there is to do, for those who wait for it.
+/// Wakes the maintenance threads and stalled writers.
 #[derive(Default)]
-pub(crate) struct Duties {
-    state: Mutex<State>,
+pub(crate) struct MaintenanceSignal {
+    state: Mutex<MaintenanceState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
-    /// Counts the changes, so that nobody sleeps through one.
+struct MaintenanceState {
+    /// A generation counter that prevents lost wake-ups.
     changes: u64,
     is_stopping: bool,
-    /// All space that is not needed shall come back.
-    reclaims: bool,
+    /// True if a full reclaim was requested.
+    reclaim_requested: bool,
 }
 
-impl Duties {
-    fn change(&self, change: impl FnOnce(&mut State)) {
+impl MaintenanceSignal {
+    fn change(&self, change: impl FnOnce(&mut MaintenanceState)) {
         let mut state = self.state.lock();
         change(&mut state);
         state.changes += 1;
         self.changed.notify_all();
     }
 
-    /// Something may be due.
+    /// Signals that there may be new work.
     pub fn wake(&self) {
         self.change(|_| {});
     }
@@ -65,58 +64,64 @@ impl Duties {
     }
 
     pub fn reclaim(&self) {
-        self.change(|state| state.reclaims = true);
+        self.change(|state| state.reclaim_requested = true);
     }
 
     fn is_stopping(&self) -> bool {
         self.state.lock().is_stopping
     }
 
-    fn takes_reclaim(&self) -> bool {
-        std::mem::take(&mut self.state.lock().reclaims)
+    fn take_reclaim_request(&self) -> bool {
+        std::mem::take(&mut self.state.lock().reclaim_requested)
     }
 
-    /// A writer waits until at most so many memtables wait to be written out.
-    pub fn wait_for_room(&self, core: &Core, closed_max: usize) -> Result<()> {
+    /// Blocks until at most `closed_max` memtables are waiting to be flushed.
+    pub fn wait_for_flush(&self, core: &EngineCore, closed_max: usize) -> EngineResult<()> {
         let is_full = || core.version().memtables.len() > closed_max + 1;
         if !core.settings.has_threads {
             while is_full() {
-                write_out(core)?;
+                flush(core)?;
             }
             return Ok(());
         }
         let mut state = self.state.lock();
         while is_full() && !state.is_stopping {
-            core.is_well()?;
+            core.check_healthy()?;
             self.changed.wait(&mut state);
         }
         Ok(())
     }
 
-    /// Does something as often as it is due, until the engine is closed or has failed. With `ticks`,
-    /// also calls [`Core::tick`] after each interval without work.
-    fn follow(&self, core: &Core, step: impl Fn(&Core) -> Result<bool>, ticks: bool) {
-        let mut is_tick_due = false;
+    /// Runs `step` whenever there is work, until the engine is closed or has failed. With `ticks`,
+    /// also calls [`EngineCore::tick`] after each interval without work.
+    fn run_loop(
+        &self,
+        core: &EngineCore,
+        step: impl Fn(&EngineCore) -> EngineResult<bool>,
+        ticks: bool,
+    ) {
+        let mut should_tick = false;
         loop {
             let seen = self.state.lock().changes;
             loop {
                 if self.state.lock().is_stopping {
                     return;
                 }
-                let tick = |()| if std::mem::take(&mut is_tick_due) { core.tick() } else { Ok(()) };
-                match core.is_well().and_then(tick).and_then(|()| step(core)) {
+                let tick = |()| if std::mem::take(&mut should_tick) { core.tick() } else { Ok(()) };
+                match core.check_healthy().and_then(tick).and_then(|()| step(core)) {
                     Ok(true) => {}
                     Ok(false) => break,
                     Err(error) => {
-                        core.fail(&error); // first: others may be about to write
-                        return tracing::error!(why = %error, "the storage engine has failed");
+                        core.fail(&error); // before logging, to stop concurrent writers
+                        return tracing::error!(error = %error, "the storage engine has failed");
                     }
                 }
             }
             let mut state = self.state.lock();
-            let unchanged = |state: &mut State| state.changes == seen && !state.is_stopping;
+            let unchanged =
+                |state: &mut MaintenanceState| state.changes == seen && !state.is_stopping;
             if ticks {
-                is_tick_due = self.changed.wait_while_for(&mut state, unchanged, TICK).timed_out();
+                should_tick = self.changed.wait_while_for(&mut state, unchanged, TICK).timed_out();
             } else {
                 self.changed.wait_while(&mut state, unchanged);
             }
@@ -124,69 +129,78 @@ impl Duties {
     }
 }
 
-/// The threads of an engine: writers wait for the first one, so it does nothing else.
-pub(crate) fn begin(core: &Arc<Core>) -> Result<Vec<JoinHandle<()>>> {
-    let thread = |name: &str, step: fn(&Core) -> Result<bool>, ticks| {
+/// Spawns the flush and compaction threads. Flushing has its own thread because writers wait for
+/// it.
+pub(crate) fn spawn_threads(core: &Arc<EngineCore>) -> EngineResult<Vec<JoinHandle<()>>> {
+    let thread = |name: &str, step: fn(&EngineCore) -> EngineResult<bool>, ticks| {
         let core = core.clone();
         let spawned = thread::Builder::new().name(name.into());
-        let spawned = spawned.spawn(move || core.duties.follow(&core, step, ticks));
-        spawned.map_err(|error| EngineError::new(format!("no thread for the engine: {error}")))
+        let spawned = spawned.spawn(move || core.maintenance_signal.run_loop(&core, step, ticks));
+        spawned.map_err(|error| {
+            EngineError::new(format!("cannot start a storage engine thread: {error}"))
+        })
     };
-    Ok(vec![thread("atoll-tables", write_out, true)?, thread("atoll-merge", tidy, false)?])
+    Ok(vec![
+        thread("atoll-tables", flush, true)?,
+        thread("atoll-merge", compact_or_collect, false)?,
+    ])
 }
 
-/// One of the things that are due.
-pub(crate) fn step(core: &Core) -> Result<bool> {
-    core.is_well()?;
+/// Runs one pending maintenance step. Returns true if there was work.
+pub(crate) fn step(core: &EngineCore) -> EngineResult<bool> {
+    core.check_healthy()?;
     core.tick()?; // the first tick writes, the second syncs
     core.tick()?;
-    Ok(write_out(core)? || tidy(core)?)
+    Ok(flush(core)? || compact_or_collect(core)?)
 }
 
-fn tidy(core: &Core) -> Result<bool> {
-    if core.duties.takes_reclaim() {
+fn compact_or_collect(core: &EngineCore) -> EngineResult<bool> {
+    if core.maintenance_signal.take_reclaim_request() {
         return reclaim(core).map(|()| true);
     }
-    Ok(merge_next(core, due)? || let_go(core)? || collect(core, u32::MAX, is_mostly_waste)?)
+    Ok(compact_next(core, tables_to_compact)?
+        || release_segment(core)?
+        || collect(core, u32::MAX, is_mostly_garbage)?)
 }
 
-/// Writes the oldest closed memtable out as a table.
-fn write_out(core: &Core) -> Result<bool> {
+/// Flushes the oldest closed memtable to a table.
+fn flush(core: &EngineCore) -> EngineResult<bool> {
     let version = core.version();
     let [_, .., oldest] = &version.memtables[..] else { return Ok(false) };
-    let end = oldest.end().expect("only the first one is written to");
-    // a table must not name values that a crash can take away; full segments are synced already
+    let end = oldest.end().expect("only the newest memtable is open");
+    // A table must not point to unsynced values. Closed segments are already synced.
     version.segments[&end.segment].sync()?;
-    let rows = Merged::of([memtable_rows(oldest, Bound::Unbounded)]);
+    let rows = MergeIterator::new([memtable_rows(oldest, Bound::Unbounded)]);
     let table = write(core, (rows, oldest.len() as u64), end, version.tables.is_empty())?;
     core.install(|version| {
         version.memtables.pop();
         version.tables.splice(0..0, table.clone());
-        version.in_tables = end;
+        version.flushed_until = end;
     })?;
-    for number in version.in_tables.segment..end.segment {
-        drop(core.folder.remove(&KeyLog::name(number))); // else the next opening removes it
+    for number in version.flushed_until.segment..end.segment {
+        drop(core.dir.remove(&KeyLog::name(number))); // else the next opening removes it
     }
-    core.duties.wake();
+    core.maintenance_signal.wake();
     Ok(true)
 }
 
 /// Calls [`write_table`] with the next table number.
 fn write(
-    core: &Core,
-    rows: (Merged, u64),
-    end: Position,
+    core: &EngineCore,
+    rows: (MergeIterator, u64),
+    end: WalPosition,
     is_oldest: bool,
-) -> Result<Option<Arc<Table>>> {
+) -> EngineResult<Option<Arc<SsTable>>> {
     let number = core.next_table.fetch_add(1, Ordering::Relaxed);
-    write_table(&*core.folder, &core.shared, number, rows, end, is_oldest)
+    write_table(&*core.dir, &core.shared, number, rows, end, is_oldest)
 }
 
-/// How many of the newest tables shall become one.
+/// Returns the number of newest tables to compact into one (size-tiered compaction).
 ///
-/// Those that together are half as large as the next one take it in, so a row is written again only when there are half as many new ones,
-/// and a thousand times as many rows mean ten tables more. Fewer than [`RUN_MIN`] are left alone.
-fn due(tables: &[Arc<Table>]) -> usize {
+/// A run absorbs the next table if it is at least half that table's size. A row is thus rewritten
+/// only after half as many new rows have arrived, and a thousand times more rows add ten tables.
+/// Runs shorter than [`RUN_MIN`] are not compacted.
+fn tables_to_compact(tables: &[Arc<SsTable>]) -> usize {
     let (mut run, mut rows) = (0, 0);
     for table in tables {
         if run > 0 && table.rows > 2 * rows {
@@ -200,12 +214,12 @@ fn due(tables: &[Arc<Table>]) -> usize {
 
 const RUN_MIN: usize = 4;
 
-/// Merges the newest tables, as many as `run` selects, or rewrites a table whose holes are all
-/// resolved. Returns true if there was something to do.
+/// Compacts the newest tables, as many as `run` selects, or rewrites a table whose holes are all
+/// resolved. Returns true if there was work.
 ///
-/// A table with an unresolved hole is not merged. The tables on either side of it are merged
+/// A table with an unresolved hole is not compacted. The tables on either side of it are compacted
 /// separately, which preserves the distinction between rows newer and older than the hole.
-fn merge_next(core: &Core, run: fn(&[Arc<Table>]) -> usize) -> Result<bool> {
+fn compact_next(core: &EngineCore, run: fn(&[Arc<SsTable>]) -> usize) -> EngineResult<bool> {
     let version = core.version();
     let mut start = 0;
     for tables in version.tables.split(|table| !version.open_holes(table).is_empty()) {
@@ -216,7 +230,7 @@ fn merge_next(core: &Core, run: fn(&[Arc<Table>]) -> usize) -> Result<bool> {
             None => 0..0,
         };
         if !range.is_empty() {
-            return merge(core, &version, range);
+            return compact(core, &version, range);
         }
         start += tables.len() + 1;
     }
@@ -224,15 +238,20 @@ fn merge_next(core: &Core, run: fn(&[Arc<Table>]) -> usize) -> Result<bool> {
 }
 
 /// Replaces adjacent tables with one.
-fn merge(core: &Core, version: &Arc<Version>, range: Range<usize>) -> Result<bool> {
+fn compact(
+    core: &EngineCore,
+    version: &Arc<EngineVersion>,
+    range: Range<usize>,
+) -> EngineResult<bool> {
     let is_oldest = range.end == version.tables.len();
     let merged = &version.tables[range];
-    let rows = Merged::of(merged.iter().map(|table| version.table_rows(table, Bound::Unbounded)));
+    let rows =
+        MergeIterator::new(merged.iter().map(|table| version.table_rows(table, Bound::Unbounded)));
     let rows_max = merged.iter().map(|table| table.rows).sum();
     let end = merged.iter().map(|table| table.end).max_by_key(|end| end.batch).unwrap_or_default();
     let table = match write(core, (rows, rows_max), end, is_oldest) {
         Err(error) if error.is_full => {
-            tracing::warn!(why = %error, "no room to merge tables; later");
+            tracing::warn!(error = %error, "not enough disk space for compaction; will retry later");
             return Ok(false);
         }
         Err(error) if error.damage().is_some() => {
@@ -246,30 +265,35 @@ fn merge(core: &Core, version: &Arc<Version>, range: Range<usize>) -> Result<boo
     };
     core.install(|version| {
         let newest = version.tables.iter().position(|table| table.number == merged[0].number);
-        let newest = newest.expect("nobody else merges");
+        let newest = newest.expect("only this thread compacts");
         version.tables.splice(newest..newest + merged.len(), table.clone());
     })?;
     for table in merged {
         match table.holes().is_empty() {
-            true => drop(core.folder.remove(&Table::name(table.number))),
-            false => set_aside(&*core.folder, &Table::name(table.number)),
+            true => drop(core.dir.remove(&SsTable::name(table.number))),
+            false => quarantine_file(&*core.dir, &SsTable::name(table.number)),
         }
-        drop(core.folder.remove(&Table::index_name(table.number)));
+        drop(core.dir.remove(&SsTable::index_name(table.number)));
     }
     Ok(true)
 }
 
-/// Whether a segment of which so much is needed shall be given back: less than half of it is, or so little that it is worth no file.
-fn is_mostly_waste(needed: u64, end: u64, segment_bytes: u64) -> bool {
+/// Returns true if a segment should be collected: less than half of it is live, or too little to
+/// justify a file.
+fn is_mostly_garbage(needed: u64, end: u64, segment_bytes: u64) -> bool {
     2 * needed < end.max(segment_bytes / 2)
 }
 
-/// Begins to give a segment back that was full before `below`: what is needed of it is appended to the log again.
-/// A corrupt segment is collected however much of it is needed.
-fn collect(core: &Core, below: u32, is_waste: fn(u64, u64, u64) -> bool) -> Result<bool> {
+/// Starts collecting one flushed segment numbered below `below` by appending its live values to the
+/// WAL. A corrupt segment is collected regardless of how much is live.
+fn collect(
+    core: &EngineCore,
+    below: u32,
+    is_garbage: fn(u64, u64, u64) -> bool,
+) -> EngineResult<bool> {
     let version = core.version();
     let mut needed: BTreeMap<u32, u64> = BTreeMap::new();
-    for (segment, bytes) in version.tables.iter().flat_map(|table| &table.needs) {
+    for (segment, bytes) in version.tables.iter().flat_map(|table| &table.segment_usage) {
         *needed.entry(*segment).or_default() += bytes;
     }
     if version.tables.iter().all(|table| version.open_holes(table).is_empty()) {
@@ -277,15 +301,19 @@ fn collect(core: &Core, below: u32, is_waste: fn(u64, u64, u64) -> bool) -> Resu
     }
     let mut skipped = core.pinned.lock().clone();
     skipped.extend(core.moved.lock().keys());
-    let full = version.segments.range(..version.in_tables.segment.min(below));
+    let full = version.segments.range(..version.flushed_until.segment.min(below));
     let full = full.filter(|(number, _)| !skipped.contains(number)).map(|(number, segment)| {
-        (needed.get(number).copied().unwrap_or(0), segment, segment.end().expect("it is full"))
+        (
+            needed.get(number).copied().unwrap_or(0),
+            segment,
+            segment.end().expect("the segment is closed"),
+        )
     });
-    let waste = full.filter(|(needed, segment, end)| {
-        is_waste(*needed, *end, core.settings.segment_bytes)
-            || segment.condition() != Condition::Intact
+    let candidates = full.filter(|(needed, segment, end)| {
+        is_garbage(*needed, *end, core.settings.segment_bytes)
+            || segment.condition() != SegmentCondition::Intact
     });
-    let Some((needed, segment, end)) = waste.min_by_key(|(needed, ..)| *needed) else {
+    let Some((needed, segment, end)) = candidates.min_by_key(|(needed, ..)| *needed) else {
         return Ok(false);
     };
     if needed > 0 && !relocate(core, segment, end)? {
@@ -297,56 +325,57 @@ fn collect(core: &Core, below: u32, is_waste: fn(u64, u64, u64) -> bool) -> Resu
     Ok(true)
 }
 
-/// Lets go of a segment when all that was moved out of it is in tables. Until then the end of the log may be lost, and then what the older
-/// tables say must still be there.
-fn let_go(core: &Core) -> Result<bool> {
+/// Releases a segment once its relocated values are flushed to tables. Until then, the WAL tail may
+/// be lost, and the older tables must still be able to read it.
+fn release_segment(core: &EngineCore) -> EngineResult<bool> {
     let version = core.version();
     let mut moved = core.moved.lock();
-    let is_over = |(_, last): &(&u32, &u64)| **last <= version.in_tables.batch;
-    let Some(number) = moved.iter().find(is_over).map(|(number, _)| *number) else {
+    let is_flushed = |(_, last): &(&u32, &u64)| **last <= version.flushed_until.batch;
+    let Some(number) = moved.iter().find(is_flushed).map(|(number, _)| *number) else {
         return Ok(false);
     };
     moved.remove(&number);
     drop(moved);
     let segment = version.segments[&number].clone();
     drop(version);
-    let (name, end) = (Segment::name(number), segment.end().expect("it is full"));
+    let (name, end) = (Segment::name(number), segment.end().expect("the segment is closed"));
     // A corrupt file is renamed first: after a crash, the next opening would remove it.
     let condition = segment.condition();
     match condition {
-        Condition::Intact => {}
-        Condition::Damaged => set_aside(&*core.folder, &name),
-        Condition::Unreplayed => keep_unreplayed(&*core.folder, &name)?,
+        SegmentCondition::Intact => {}
+        SegmentCondition::Damaged => quarantine_file(&*core.dir, &name),
+        SegmentCondition::Unreplayed => keep_unreplayed(&*core.dir, &name)?,
     }
     core.install(|version| {
         Arc::make_mut(&mut version.segments).remove(&number);
     })?;
-    let mut spare = core.spare.lock();
-    let is_usual = end <= 2 * core.settings.segment_bytes && condition == Condition::Intact;
-    // nobody reads it any more
-    if spare.len() < SPARE_MAX && is_usual && Arc::into_inner(segment).is_some() {
+    let mut spare = core.spare_segments.lock();
+    let is_recyclable =
+        end <= 2 * core.settings.segment_bytes && condition == SegmentCondition::Intact;
+    // Recycle the file only if it has no readers.
+    if spare.len() < SPARE_MAX && is_recyclable && Arc::into_inner(segment).is_some() {
         spare.push(name);
     } else {
-        drop(core.folder.remove(&name));
+        drop(core.dir.remove(&name));
     }
     Ok(true)
 }
 
-/// So many files are kept to be used anew.
+/// The maximum number of files kept for recycling.
 const SPARE_MAX: usize = 1;
 
-/// Appends again what is needed of a segment, and makes sure that it is safe there. Returns false
-/// if the segment is still needed, because a hole hides whether some of its rows are current.
+/// Appends the live values of a segment to the WAL and syncs them. Returns false if the segment is
+/// still needed, because a hole hides whether some of its rows are current.
 ///
 /// A row whose value is corrupt is reported and stays as it is, so reads of it continue to fail.
-fn relocate(core: &Core, segment: &Segment, end: u64) -> Result<bool> {
-    let (mut reader, mut at, mut is_complete) = (Reader::of(&*segment.file), 0, true);
+fn relocate(core: &EngineCore, segment: &Segment, end: u64) -> EngineResult<bool> {
+    let (mut reader, mut at, mut is_complete) = (BufferedReader::new(&*segment.file), 0, true);
     while at < end {
-        let header = segment.header(&mut reader, Source::Log, at);
+        let header = segment.header(&mut reader, SegmentFile::WalWriter, at);
         let batch = header.and_then(|header| Some((header, header.rows(&mut reader, at, false)?)));
         let Some((header, rows)) = batch else {
             // The directory is corrupt, but the index also knows where the values are.
-            segment.degrade(Condition::Damaged);
+            segment.degrade(SegmentCondition::Damaged);
             let version = core.version();
             for row in version.rows(Bound::Unbounded) {
                 is_complete &= match row {
@@ -357,24 +386,24 @@ fn relocate(core: &Core, segment: &Segment, end: u64) -> Result<bool> {
             break;
         };
         is_complete &= relocate_rows(core, segment, &mut reader, rows)?;
-        at = header.next(Source::Log, at);
+        at = header.next(SegmentFile::WalWriter, at);
     }
     core.sync().map(|()| is_complete)
 }
 
-/// A writer waits for so many rows at most.
-const MOVED_AT_ONCE: usize = 32;
+/// The maximum number of rows relocated while the WAL is locked.
+const RELOCATION_BATCH_SIZE: usize = 32;
 
 /// Appends those of the rows again that are current and have a value in the segment. Returns false
 /// if a hole hides one of them.
 fn relocate_rows(
-    core: &Core,
+    core: &EngineCore,
     segment: &Segment,
-    reader: &mut Reader,
-    rows: Vec<(Key, Slot)>,
-) -> Result<bool> {
+    reader: &mut BufferedReader,
+    rows: Vec<(RowKey, StoredValue)>,
+) -> EngineResult<bool> {
     let mut is_complete = true;
-    let mut is_current = |version: &Version, key: &Key, slot: &Slot| {
+    let mut is_current = |version: &EngineVersion, key: &RowKey, slot: &StoredValue| {
         let found = version.get(key);
         is_complete &= found.is_ok();
         found.is_ok_and(|found| found.as_ref() == Some(slot))
@@ -382,23 +411,24 @@ fn relocate_rows(
     let (version, mut moved) = (core.version(), Vec::new());
     let is_batch = rows.len() > 1;
     for (key, slot) in rows {
-        if let Slot::Apart(place) = slot
-            && place.segment == segment.number
+        if let StoredValue::Separated(pointer) = slot
+            && pointer.segment == segment.number
             && is_current(&version, &key, &slot)
         {
             // Single rows may come in key order, for which the reader's buffer is of no use.
-            let buffered = is_batch.then(|| value_in(reader, place)).flatten();
+            let buffered = is_batch.then(|| read_value(reader, pointer)).flatten();
             let value = buffered.map(Bytes::copy_from_slice);
             let value = value.or_else(|| version.value(&key, slot.clone()).ok().flatten());
             moved.extend(value.map(|value| (key, slot, value)));
         }
     }
-    for moved in moved.chunks(MOVED_AT_ONCE) {
+    for moved in moved.chunks(RELOCATION_BATCH_SIZE) {
         let mut log = core.log()?;
         let version = core.version();
         let unchanged = moved.iter().filter(|(key, slot, _)| is_current(&version, key, slot));
-        let changes: Vec<Change> =
-            unchanged.map(|(key, _, value)| Change::put(key.name(), value.clone())).collect();
+        let changes: Vec<RowChange> = unchanged
+            .map(|(key, _, value)| RowChange::put(key.as_bytes(), value.clone()))
+            .collect();
         if !changes.is_empty() {
             core.append(&mut log, changes)?;
         }
@@ -406,61 +436,63 @@ fn relocate_rows(
     Ok(is_complete)
 }
 
-/// Gives back all that can be: removed rows go from the tables, and then segments with more than a little waste.
-/// What frees room comes before what needs some: the disk may be full.
-fn reclaim(core: &Core) -> Result<()> {
+/// Reclaims all possible space: drops tombstones from the tables, then collects segments with
+/// significant garbage. Steps that free space run first, because the disk may be full.
+fn reclaim(core: &EngineCore) -> EngineResult<()> {
     remove_spare(core);
-    write_all_out(core)?;
-    merge_next(core, <[_]>::len)?;
+    flush_all(core)?;
+    compact_next(core, <[_]>::len)?;
     collect_all(core)?;
-    if is_newest_waste(core)? {
+    if is_newest_garbage(core)? {
         core.end_segment()?;
-        write_all_out(core)?;
+        flush_all(core)?;
         collect_all(core)?;
     }
     Ok(())
 }
 
-fn collect_all(core: &Core) -> Result<()> {
-    let has_waste = |needed, end, _| 8 * needed < 5 * end;
-    let below = core.version().in_tables.segment; // what is moved is not moved again
-    while !core.duties.is_stopping() {
-        core.is_well()?;
-        if let_go(core)? {
+fn collect_all(core: &EngineCore) -> EngineResult<()> {
+    let has_garbage = |needed, end, _| 8 * needed < 5 * end;
+    let below = core.version().flushed_until.segment; // do not relocate values twice
+    while !core.maintenance_signal.is_stopping() {
+        core.check_healthy()?;
+        if release_segment(core)? {
             remove_spare(core);
             continue;
         }
-        if !collect(core, below, has_waste)? {
+        if !collect(core, below, has_garbage)? {
             break;
         }
-        write_all_out(core)?; // one after the other: there may be room for no more
+        flush_all(core)?; // one segment at a time, in case disk space is low
     }
     Ok(())
 }
 
-/// Whether the segment that is being written is worth ending: it has an eighth of its size at least, and hardly any of that is needed.
-/// Otherwise a store from which everything was removed would keep up to a whole segment.
-fn is_newest_waste(core: &Core) -> Result<bool> {
+/// Returns true if the current segment should be closed for collection: it is at least an eighth
+/// full and almost none of it is live. Otherwise an emptied store would retain up to a full
+/// segment.
+fn is_newest_garbage(core: &EngineCore) -> EngineResult<bool> {
     let version = core.version();
-    let (number, newest) = version.segments.last_key_value().expect("one is being written");
-    let needed: u64 = version.tables.iter().filter_map(|table| table.needs.get(number)).sum();
+    let (number, newest) = version.segments.last_key_value().expect("there is a current segment");
+    let needed: u64 =
+        version.tables.iter().filter_map(|table| table.segment_usage.get(number)).sum();
     let bytes = newest.bytes()?;
     Ok(bytes >= core.settings.segment_bytes / 8 && needed < bytes / 8)
 }
 
-fn remove_spare(core: &Core) {
-    for name in std::mem::take(&mut *core.spare.lock()) {
-        drop(core.folder.remove(&name)); // else it goes when the engine is opened
+fn remove_spare(core: &EngineCore) {
+    for name in std::mem::take(&mut *core.spare_segments.lock()) {
+        drop(core.dir.remove(&name)); // otherwise the next opening removes it
     }
 }
 
-/// Everything that was written until now goes into tables.
-fn write_all_out(core: &Core) -> Result<()> {
+/// Flushes all memtables.
+fn flush_all(core: &EngineCore) -> EngineResult<()> {
     core.close_memtable(&*core.log()?);
-    while core.version().memtables.len() > 1 && !core.duties.is_stopping() {
+    while core.version().memtables.len() > 1 && !core.maintenance_signal.is_stopping() {
         match core.settings.has_threads {
-            true => core.duties.wait_for_room(core, 0)?,
-            false => drop(write_out(core)?),
+            true => core.maintenance_signal.wait_for_flush(core, 0)?,
+            false => drop(flush(core)?),
         }
     }
     Ok(())

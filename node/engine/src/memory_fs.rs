@@ -17,18 +17,18 @@ use std::{
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{File, Folder};
+use crate::{EngineDir, EngineFile};
 
 /// The unit in which writes are torn and media errors occur, in bytes.
 pub const SECTOR_BYTES: usize = 512;
 
 /// One directory in memory. Clones refer to the same directory.
 #[derive(Clone, Default)]
-pub struct MemoryFs(Arc<Inner>);
+pub struct MemoryFs(Arc<MemoryFsState>);
 
 #[derive(Default)]
-struct Inner {
-    directory: Mutex<Entries>,
+struct MemoryFsState {
+    directory: Mutex<DirectoryEntries>,
     /// The number of the first operation that fails; 0 means that none fails.
     fails_from: AtomicU64,
     operations: AtomicU64,
@@ -40,17 +40,17 @@ struct Inner {
 /// An atomic change of the directory: names, and the files that they refer to afterwards.
 type DirectoryChange = Vec<(String, Option<Inode>)>;
 
-type Inode = Arc<Mutex<Content>>;
+type Inode = Arc<Mutex<FileContent>>;
 
 #[derive(Default)]
-struct Entries {
+struct DirectoryEntries {
     current: BTreeMap<String, Inode>,
     synced: BTreeMap<String, Inode>,
     unsynced: Vec<DirectoryChange>,
 }
 
 #[derive(Clone, Default)]
-struct Content {
+struct FileContent {
     current: Vec<u8>,
     synced: Vec<u8>,
     unsynced: Vec<(usize, Vec<u8>)>,
@@ -86,14 +86,14 @@ pub enum Corruption {
 }
 
 /// A deterministic source of pseudo-random numbers.
-struct Random {
+struct FaultRng {
     seed: u64,
     draws: u64,
 }
 
-impl Random {
-    fn new(seed: u64) -> Random {
-        Random { seed, draws: 0 }
+impl FaultRng {
+    fn new(seed: u64) -> FaultRng {
+        FaultRng { seed, draws: 0 }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -145,7 +145,7 @@ impl MemoryFs {
 
     /// Returns an independent file system in one of the states that a power failure may leave.
     pub fn after_crash(&self, seed: u64) -> MemoryFs {
-        let mut random = Random::new(seed);
+        let mut random = FaultRng::new(seed);
         let directory = self.0.directory.lock();
         let mut files = directory.synced.clone();
         let mut changes = directory.unsynced.clone();
@@ -164,15 +164,15 @@ impl MemoryFs {
         self.corrupt(name, &Corruption::FlipBit { offset, bit });
     }
 
-    /// Corrupts a file, both on the medium and in the page cache. Any part of the fault that lies
-    /// beyond the end of the file is ignored.
+    /// Corrupts a file, both on the medium and in the page cache. Any part of the fault beyond the
+    /// end of the file is ignored.
     ///
     /// # Panics
     /// The file does not exist.
     pub fn corrupt(&self, name: &str, corruption: &Corruption) {
         let mut directory = self.0.directory.lock();
         let inode = directory.current[name].clone();
-        let Content { current, synced, bad_sectors, .. } = &mut *inode.lock();
+        let FileContent { current, synced, bad_sectors, .. } = &mut *inode.lock();
         for bytes in [current, synced] {
             let clip = |range: &Range<usize>| range.start..range.end.min(bytes.len());
             match corruption {
@@ -181,7 +181,7 @@ impl MemoryFs {
                 }
                 Corruption::Zero(range) => clip(range).for_each(|at| bytes[at] = 0),
                 Corruption::Garbage(range) => {
-                    let mut random = Random::new(range.start as u64);
+                    let mut random = FaultRng::new(range.start as u64);
                     clip(range).for_each(|at| bytes[at] = random.below(256) as u8);
                 }
                 Corruption::BadSector(offset) => bad_sectors.push(offset / SECTOR_BYTES),
@@ -196,13 +196,13 @@ impl MemoryFs {
 
     fn with_files(
         mut files: BTreeMap<String, Inode>,
-        mut surviving: impl FnMut(&Content) -> Vec<u8>,
+        mut surviving: impl FnMut(&FileContent) -> Vec<u8>,
     ) -> MemoryFs {
         for inode in files.values_mut() {
             let old = inode.lock();
             let (bytes, bad_sectors) = (surviving(&old), old.bad_sectors.clone());
             drop(old);
-            let new = Content {
+            let new = FileContent {
                 current: bytes.clone(),
                 synced: bytes,
                 unsynced: Vec::new(),
@@ -210,8 +210,12 @@ impl MemoryFs {
             };
             *inode = Arc::new(Mutex::new(new));
         }
-        let directory = Entries { current: files.clone(), synced: files, unsynced: Vec::new() };
-        MemoryFs(Arc::new(Inner { directory: Mutex::new(directory), ..Inner::default() }))
+        let directory =
+            DirectoryEntries { current: files.clone(), synced: files, unsynced: Vec::new() };
+        MemoryFs(Arc::new(MemoryFsState {
+            directory: Mutex::new(directory),
+            ..MemoryFsState::default()
+        }))
     }
 
     /// Counts an operation and fails it if [`MemoryFs::refuse_after`] says so.
@@ -236,8 +240,8 @@ impl MemoryFs {
     }
 }
 
-impl Content {
-    fn after_crash(&self, random: &mut Random) -> Vec<u8> {
+impl FileContent {
+    fn after_crash(&self, random: &mut FaultRng) -> Vec<u8> {
         let mut left = self.synced.clone();
         let surviving_percent = [0, 50, 90, 100][random.below(4)];
         for (offset, bytes) in &self.unsynced {
@@ -276,20 +280,20 @@ fn sectors(offset: usize, length: usize) -> Range<usize> {
     offset / SECTOR_BYTES..(offset + length).div_ceil(SECTOR_BYTES)
 }
 
-impl Folder for MemoryFs {
+impl EngineDir for MemoryFs {
     fn names(&self) -> io::Result<Vec<String>> {
         self.begin_operation()?;
         Ok(self.0.directory.lock().current.keys().cloned().collect())
     }
 
-    fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
+    fn create(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
         self.begin_operation()?;
         let inode = Inode::default();
         self.change(vec![(name.into(), Some(inode.clone()))]);
         Ok(Arc::new(OpenFile { inode, fs: self.clone() }))
     }
 
-    fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
+    fn open(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
         self.begin_operation()?;
         Ok(Arc::new(OpenFile { inode: self.inode(name)?, fs: self.clone() }))
     }
@@ -321,7 +325,7 @@ impl Folder for MemoryFs {
     }
 }
 
-impl File for OpenFile {
+impl EngineFile for OpenFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.fs.0.bytes_read.fetch_add(buffer.len() as u64, Ordering::Relaxed);
         let (content, offset) = (self.inode.lock(), offset as usize);
@@ -357,7 +361,7 @@ impl File for OpenFile {
 
     fn sync(&self) -> io::Result<()> {
         self.fs.begin_operation()?;
-        let Content { synced, unsynced, .. } = &mut *self.inode.lock();
+        let FileContent { synced, unsynced, .. } = &mut *self.inode.lock();
         unsynced.drain(..).for_each(|(offset, bytes)| write(synced, offset, &bytes));
         Ok(())
     }

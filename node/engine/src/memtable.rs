@@ -1,4 +1,4 @@
-//! The newest rows, in memory: what the log holds and no table does.
+//! The memtable: rows that are in the WAL but not yet in a table.
 
 use std::{
     collections::BTreeMap,
@@ -12,34 +12,37 @@ use std::{
 use parking_lot::RwLock;
 
 use crate::{
-    key::{Key, Slot},
-    log::{Position, Segment},
+    key::{RowKey, StoredValue},
+    log::{Segment, WalPosition},
 };
 
-/// One thread writes to it, one row at a time, so that readers hardly ever wait.
+/// A sorted in-memory map. Its single writer locks it for one row at a time, so readers rarely
+/// wait.
 #[derive(Default)]
 pub(crate) struct Memtable {
-    rows: RwLock<BTreeMap<Key, Slot>>,
+    rows: RwLock<BTreeMap<RowKey, StoredValue>>,
     bytes: AtomicUsize,
-    /// Where its values lie.
+    /// The segments that contain its values.
     segments: RwLock<Vec<Arc<Segment>>>,
-    /// Where the log went on when this one was closed. Everything before that is here or in older ones.
-    end: OnceLock<Position>,
+    /// The WAL position at which it was closed. All earlier rows are here or in older memtables and
+    /// tables.
+    end: OnceLock<WalPosition>,
 }
 
-/// What a row takes beside its name.
+/// The memory overhead of a row, excluding its key.
 const ROW_BYTES: usize = 112;
 
 impl Memtable {
-    /// One whose values will lie in this segment, until another is [added](Memtable::begin).
-    pub fn of(segment: Arc<Segment>) -> Arc<Memtable> {
+    /// Creates a memtable whose values are in this segment, until another is
+    /// [added](Memtable::add_segment).
+    pub fn new(segment: Arc<Segment>) -> Arc<Memtable> {
         let memtable = Memtable::default();
-        memtable.begin(segment);
+        memtable.add_segment(segment);
         Arc::new(memtable)
     }
 
-    /// Values will lie in this segment, too.
-    pub fn begin(&self, segment: Arc<Segment>) {
+    /// Registers another segment that will contain its values.
+    pub fn add_segment(&self, segment: Arc<Segment>) {
         self.segments.write().push(segment);
     }
 
@@ -48,55 +51,55 @@ impl Memtable {
         segments.iter().find(|segment| segment.number == number).cloned()
     }
 
-    /// In how many segments its values lie.
+    /// Returns the number of segments that contain its values.
     pub fn segments(&self) -> usize {
         self.segments.read().len()
     }
 
-    /// Puts a row in, or in the place of an older one.
-    pub fn put(&self, key: Key, slot: Slot) {
-        debug_assert!(self.end.get().is_none(), "it is closed");
-        let bytes = ROW_BYTES + key.name().len();
+    /// Inserts or replaces a row.
+    pub fn put(&self, key: RowKey, slot: StoredValue) {
+        debug_assert!(self.end.get().is_none(), "cannot write to a closed memtable");
+        let bytes = ROW_BYTES + key.as_bytes().len();
         if self.rows.write().insert(key, slot).is_none() {
             self.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
     }
 
-    pub fn get(&self, key: &Key) -> Option<Slot> {
+    pub fn get(&self, key: &RowKey) -> Option<StoredValue> {
         self.rows.read().get(key).cloned()
     }
 
-    /// Rows in order, a page of them.
-    pub fn page(&self, from: Bound<&Key>, rows_max: usize) -> Vec<(Key, Slot)> {
+    /// Returns up to `rows_max` rows in order.
+    pub fn page(&self, from: Bound<&RowKey>, rows_max: usize) -> Vec<(RowKey, StoredValue)> {
         let rows = self.rows.read();
         let page = rows.range((from, Bound::Unbounded)).take(rows_max);
         page.map(|(key, slot)| (key.clone(), slot.clone())).collect()
     }
 
-    /// How many rows lie between two keys.
-    pub fn count(&self, from: &Key, to: Option<&Key>) -> u64 {
+    /// Returns the number of rows between two keys.
+    pub fn count(&self, from: &RowKey, to: Option<&RowKey>) -> u64 {
         let rows = self.rows.read();
         let to = to.map_or(Bound::Unbounded, Bound::Excluded);
         rows.range((Bound::Included(from), to)).count() as u64
     }
 
-    /// Rows in all.
+    /// Returns the number of rows.
     pub fn len(&self) -> usize {
         self.rows.read().len()
     }
 
-    /// About how much memory it takes.
+    /// Returns the approximate memory usage.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Nothing is written to it from here on.
-    pub fn close(&self, end: Position) {
+    /// Makes the memtable immutable.
+    pub fn close(&self, end: WalPosition) {
         self.end.set(end).expect("closed once");
     }
 
-    /// Where the log goes on after it.
-    pub fn end(&self) -> Option<Position> {
+    /// Returns the WAL position at which it was closed.
+    pub fn end(&self) -> Option<WalPosition> {
         self.end.get().copied()
     }
 }

@@ -1,37 +1,38 @@
-//! Several ordered sources as one.
+//! A k-way merge of sorted row sources.
 
 use std::sync::Arc;
 
 use crate::{
     Damage,
-    key::{Key, Slot},
-    table::Table,
+    key::{RowKey, StoredValue},
+    table::SsTable,
 };
 
-/// Rows in order, each name once. An error is an unresolved hole, at its position in the order.
-pub(crate) type Rows = Box<dyn Iterator<Item = Result<(Key, Slot), (Arc<Table>, Damage)>> + Send>;
+/// Rows in order with unique keys. An error is an unresolved hole, at its position in the order.
+pub(crate) type RowSource =
+    Box<dyn Iterator<Item = Result<(RowKey, StoredValue), (Arc<SsTable>, Damage)>> + Send>;
 
-/// What the sources hold together, in order. Of rows with one name the first source's counts, so the newest comes first.
+/// Merges sources that are ordered newest first. For duplicate keys, the first source wins.
 ///
 /// A hole is yielded before the first row in its range. Rows of older sources that the hole may
 /// have replaced are omitted.
-pub(crate) struct Merged {
-    sources: Vec<(Option<(Key, Slot)>, Rows)>,
+pub(crate) struct MergeIterator {
+    sources: Vec<(Option<(RowKey, StoredValue)>, RowSource)>,
     /// The holes that the sources have reached and the output has not passed, by first key.
     holes: Vec<ReachedHole>,
 }
 
 struct ReachedHole {
     source: usize,
-    table: Arc<Table>,
+    table: Arc<SsTable>,
     damage: Damage,
     is_yielded: bool,
 }
 
-impl Merged {
-    pub fn of(sources: impl IntoIterator<Item = Rows>) -> Merged {
+impl MergeIterator {
+    pub fn new(sources: impl IntoIterator<Item = RowSource>) -> MergeIterator {
         let sources = sources.into_iter().map(|rows| (None, rows)).collect();
-        let mut merged = Merged { sources, holes: Vec::new() };
+        let mut merged = MergeIterator { sources, holes: Vec::new() };
         (0..merged.sources.len()).for_each(|source| merged.advance(source));
         merged
     }
@@ -50,12 +51,12 @@ impl Merged {
     }
 }
 
-impl Iterator for Merged {
-    type Item = Result<(Key, Slot), Damage>;
+impl Iterator for MergeIterator {
+    type Item = Result<(RowKey, StoredValue), Damage>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            let mut least: Option<(usize, &Key)> = None;
+            let mut least: Option<(usize, &RowKey)> = None;
             for (index, (head, _)) in self.sources.iter().enumerate() {
                 if let Some((key, _)) = head
                     && least.is_none_or(|(_, least)| key < least)
@@ -64,16 +65,17 @@ impl Iterator for Merged {
                 }
             }
             if let Some(hole) = self.holes.iter_mut().find(|hole| !hole.is_yielded)
-                && least.is_none_or(|(_, key)| *hole.damage.first <= *key.name())
+                && least.is_none_or(|(_, key)| *hole.damage.first <= *key.as_bytes())
             {
                 hole.is_yielded = true;
                 return Some(Err(hole.damage.clone()));
             }
             let newest = least?.0;
-            let (key, slot) = self.sources[newest].0.take().expect("it was the least");
-            self.holes.retain(|hole| !hole.is_yielded || hole.damage.covers(key.name()));
-            let is_hidden = (self.holes.iter())
-                .any(|hole| hole.is_yielded && hole.source < newest && hole.table.may_have(&key));
+            let (key, slot) = self.sources[newest].0.take().expect("the selected source has a row");
+            self.holes.retain(|hole| !hole.is_yielded || hole.damage.covers(key.as_bytes()));
+            let is_hidden = (self.holes.iter()).any(|hole| {
+                hole.is_yielded && hole.source < newest && hole.table.may_contain(&key)
+            });
             for index in newest..self.sources.len() {
                 let head = &self.sources[index].0;
                 if index == newest || head.as_ref().is_some_and(|(other, _)| *other == key) {

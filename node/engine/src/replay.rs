@@ -5,89 +5,95 @@
 //! indexes unreadable values as damaged rows, and reports a *gap* if both directories are lost.
 //!
 //! A later batch may never have been synced, so a fault in it is a torn write and ends the log
-//! without a report. A single flipped bit is corrected first, because the batch may have been synced
-//! just before the crash. The engine cannot distinguish larger faults in such a batch from a torn
-//! write; the caller can, if it records its commits elsewhere.
+//! without a report. A single flipped bit is corrected first, because the batch may have been
+//! synced just before the crash. The engine cannot distinguish larger faults in such a batch from a
+//! torn write; the caller can, if it records its commits elsewhere.
 //!
-//! Each opening flushes what it has replayed, so replay never has to step over an earlier torn tail.
+//! Each opening flushes what it has replayed, so replay never has to step over an earlier torn
+//! tail.
 
 use std::sync::Arc;
 
 use crate::{
-    File, Folder, Mutation, Result, Settings, cannot,
+    EngineDir, EngineFile, EngineMutation, EngineResult, EngineSettings,
     damage::correct_bit,
-    files::{Reader, open_or_missing},
-    key::{Key, Place, Slot},
-    log::{ALIGNMENT, Condition, Header, KeyLog, Kind, Position, Segment, Source, value_in},
+    files::{BufferedReader, open_or_missing},
+    io_error,
+    key::{RowKey, StoredValue, ValuePointer},
+    log::{
+        ALIGNMENT, KeyLog, Segment, SegmentCondition, SegmentFile, WalHeader, WalPosition,
+        WalRecordKind, read_value,
+    },
     memtable::Memtable,
 };
 
 /// The result of replay.
 #[derive(Default)]
-pub(crate) struct Replayed {
+pub(crate) struct ReplayResult {
     /// Oldest first, all closed.
     pub memtables: Vec<Arc<Memtable>>,
     /// The newest gap: the number of memtables that precede it, and its description.
     pub gap: Option<(usize, String)>,
     /// Values that cannot be read. Later rows may have replaced them.
-    pub damaged: Vec<(Key, Place)>,
+    pub damaged: Vec<(RowKey, ValuePointer)>,
     /// The end of the last batch.
-    pub at: Position,
+    pub at: WalPosition,
     current: Memtable,
 }
 
 /// The headers found in both files of a segment.
-struct Scanned<'a> {
+struct ScannedSegment<'a> {
     segment: &'a Segment,
-    keys: Arc<dyn File>,
+    keys: Arc<dyn EngineFile>,
     /// Ordered by batch number; each with its file and its offset in that file.
-    headers: Vec<(Header, Source, u64)>,
+    headers: Vec<(WalHeader, SegmentFile, u64)>,
     unreadable_until: u64,
 }
 
 /// Replays consecutive segments from a position in the first one, and closes them.
 pub(crate) fn replay(
-    folder: &dyn Folder,
+    dir: &dyn EngineDir,
     segments: &[Arc<Segment>],
-    from: Position,
-    settings: &Settings,
-) -> Result<Replayed> {
+    from: WalPosition,
+    settings: &EngineSettings,
+) -> EngineResult<ReplayResult> {
     let start = |segment: &Segment| if segment.number == from.segment { from.offset } else { 0 };
-    let scanned = segments.iter().map(|segment| scan(folder, segment, start(segment)));
-    let scanned: Vec<Scanned> = scanned.collect::<Result<_>>()?;
+    let scanned = segments.iter().map(|segment| scan(dir, segment, start(segment)));
+    let scanned: Vec<ScannedSegment> = scanned.collect::<EngineResult<_>>()?;
     let headers = scanned.iter().flat_map(|scanned| &scanned.headers);
     let synced = headers.map(|(header, ..)| header.synced).max().unwrap_or(0);
-    let stops_at_damage = settings.mutation == Some(Mutation::StopReplayAtDamage);
+    let stops_at_damage = settings.mutation == Some(EngineMutation::StopReplayAtDamage);
 
-    let mut replayed = Replayed { at: from, ..Replayed::default() };
+    let mut replayed = ReplayResult { at: from, ..ReplayResult::default() };
     let mut is_torn = false;
     // A segment that may have lost batches at its end, unless a later batch proves otherwise.
     let mut incomplete = None;
-    for Scanned { segment, keys, headers, unreadable_until } in &scanned {
+    for ScannedSegment { segment, keys, headers, unreadable_until } in &scanned {
         segment.sync()?; // tables will refer to its values
-        let (mut log, mut keys) = (Reader::of(&*segment.file), Reader::of(&**keys));
+        let (mut log, mut keys) =
+            (BufferedReader::new(&*segment.file), BufferedReader::new(&**keys));
         let mut end = start(segment);
         for &(header, source, at) in headers {
             let next = replayed.at.batch + 1;
-            if is_torn || header.kind != Kind::Batch || header.number < next {
+            if is_torn || header.kind != WalRecordKind::Batch || header.number < next {
                 continue;
             }
             let is_synced = header.number <= synced;
-            if source == Source::Keys && !is_synced {
+            if source == SegmentFile::Keys && !is_synced {
                 continue; // the original may be torn
             }
-            let reader = if source == Source::Log { &mut log } else { &mut keys };
+            let reader = if source == SegmentFile::WalWriter { &mut log } else { &mut keys };
             let Some(rows) = header.rows(reader, at, !stops_at_damage) else { continue };
             let mut damaged = Vec::new();
             for (key, slot) in &rows {
-                if let Slot::Apart(place) = *slot
-                    && value_in(&mut log, place).is_none()
-                    && (is_synced || !correct_value(segment, &mut log, place)?)
+                if let StoredValue::Separated(pointer) = *slot
+                    && read_value(&mut log, pointer).is_none()
+                    && (is_synced || !correct_value(segment, &mut log, pointer)?)
                 {
-                    damaged.push((key.clone(), place));
+                    damaged.push((key.clone(), pointer));
                 }
             }
-            let is_flawed = source == Source::Keys || !damaged.is_empty();
+            let is_flawed = source == SegmentFile::Keys || !damaged.is_empty();
             is_torn = header.number > next.max(synced + 1)
                 || (!is_synced && !damaged.is_empty())
                 || (stops_at_damage && (is_flawed || header.number > next));
@@ -98,11 +104,12 @@ pub(crate) fn replay(
                 replayed.add_gap(segments, segment.number, lost_batches(next, header.number - 1));
             }
             if is_flawed {
-                segment.degrade(Condition::Damaged);
+                segment.degrade(SegmentCondition::Damaged);
             }
             incomplete = None;
             end = header.end().next_multiple_of(ALIGNMENT);
-            replayed.at = Position { segment: segment.number, offset: end, batch: header.number };
+            replayed.at =
+                WalPosition { segment: segment.number, offset: end, batch: header.number };
             replayed.damaged.append(&mut damaged);
             rows.into_iter().for_each(|(key, slot)| replayed.current.put(key, slot));
             if replayed.current.bytes() >= settings.memtable_bytes {
@@ -110,12 +117,14 @@ pub(crate) fn replay(
             }
         }
         segment.close(end);
-        let last = headers.iter().find(|(header, ..)| header.kind == Kind::End);
+        let last = headers.iter().find(|(header, ..)| header.kind == WalRecordKind::End);
         // A power failure can shorten a file, but not below a batch that was synced.
-        let batches = headers.iter().map(|(header, ..)| header).filter(|it| it.kind == Kind::Batch);
-        let is_cut = batches.filter(|batch| batch.number <= synced).any(|it| it.end() > log.bytes)
-            || start(segment) >= log.bytes + ALIGNMENT
-            || segment.bytes().is_err();
+        let batches =
+            headers.iter().map(|(header, ..)| header).filter(|it| it.kind == WalRecordKind::Batch);
+        let is_truncated =
+            batches.filter(|batch| batch.number <= synced).any(|it| it.end() > log.bytes)
+                || start(segment) >= log.bytes + ALIGNMENT
+                || segment.bytes().is_err();
         // An unreadable sector matters only if another batch may have been in it.
         let is_unreadable = *unreadable_until > end
             && (is_torn
@@ -123,10 +132,10 @@ pub(crate) fn replay(
                 || segment.file.read_at(&mut [0; ALIGNMENT as usize], end).is_err());
         match last {
             Some((last, ..)) if last.number == replayed.at.batch => {
-                replayed.at = Position { segment: segment.number + 1, offset: 0, ..replayed.at };
+                replayed.at = WalPosition { segment: segment.number + 1, offset: 0, ..replayed.at };
                 incomplete = None;
             }
-            None if is_cut || (is_unreadable && end < log.bytes) => {
+            None if is_truncated || (is_unreadable && end < log.bytes) => {
                 incomplete = Some(segment.number)
             }
             _ => {}
@@ -155,29 +164,41 @@ fn lost_batches(first: u64, last: u64) -> String {
     format!("corrupt write-ahead log: batches {first} to {last} are damaged or missing")
 }
 
-fn scan<'a>(folder: &dyn Folder, segment: &'a Segment, from: u64) -> Result<Scanned<'a>> {
-    let keys = open_or_missing(folder, &KeyLog::name(segment.number))?;
-    let mut log = Reader::of(&*segment.file);
-    let originals = segment.headers(&mut log, Source::Log, from);
-    let copies = segment.headers(&mut Reader::of(&*keys), Source::Keys, 0);
-    let originals = originals.into_iter().map(|(header, at)| (header, Source::Log, at));
-    let copies = copies.into_iter().map(|(header, at)| (header, Source::Keys, at));
+fn scan<'a>(
+    dir: &dyn EngineDir,
+    segment: &'a Segment,
+    from: u64,
+) -> EngineResult<ScannedSegment<'a>> {
+    let keys = open_or_missing(dir, &KeyLog::name(segment.number))?;
+    let mut log = BufferedReader::new(&*segment.file);
+    let originals = segment.headers(&mut log, SegmentFile::WalWriter, from);
+    let copies = segment.headers(&mut BufferedReader::new(&*keys), SegmentFile::Keys, 0);
+    let originals = originals.into_iter().map(|(header, at)| (header, SegmentFile::WalWriter, at));
+    let copies = copies.into_iter().map(|(header, at)| (header, SegmentFile::Keys, at));
     let mut headers: Vec<_> = originals.chain(copies).collect();
     headers.sort_by_key(|(header, source, _)| (header.number, *source));
-    Ok(Scanned { segment, keys, headers, unreadable_until: log.unreadable_until })
+    Ok(ScannedSegment { segment, keys, headers, unreadable_until: log.unreadable_until })
 }
 
 /// Repairs a value in its file if a single bit is wrong. Returns true on success.
-fn correct_value(segment: &Segment, log: &mut Reader, place: Place) -> Result<bool> {
-    let Some(value) = log.get(place.offset.into(), place.length as usize) else { return Ok(false) };
+fn correct_value(
+    segment: &Segment,
+    log: &mut BufferedReader,
+    pointer: ValuePointer,
+) -> EngineResult<bool> {
+    let Some(value) = log.get(pointer.offset.into(), pointer.length as usize) else {
+        return Ok(false);
+    };
     let mut value = value.to_vec();
-    let Some(at) = correct_bit(&mut value, |value| place.matches(value)) else { return Ok(false) };
-    let written = segment.file.write_at(&value[at..=at], u64::from(place.offset) + at as u64);
-    written.map_err(cannot("write to the log"))?;
+    let Some(at) = correct_bit(&mut value, |value| pointer.matches(value)) else {
+        return Ok(false);
+    };
+    let written = segment.file.write_at(&value[at..=at], u64::from(pointer.offset) + at as u64);
+    written.map_err(io_error("write to the write-ahead log"))?;
     segment.sync().map(|()| true)
 }
 
-impl Replayed {
+impl ReplayResult {
     fn close_memtable(&mut self) {
         if self.current.len() > 0 {
             self.current.close(self.at);
@@ -191,7 +212,7 @@ impl Replayed {
         self.gap = Some((self.memtables.len(), cause));
         let affected = self.at.segment..=until;
         for segment in segments.iter().filter(|segment| affected.contains(&segment.number)) {
-            segment.degrade(Condition::Unreplayed);
+            segment.degrade(SegmentCondition::Unreplayed);
         }
     }
 }

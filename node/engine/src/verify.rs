@@ -4,18 +4,18 @@
 //! segment is retired: its rows are flushed, and garbage collection moves its intact values.
 
 use crate::{
-    File, Result, Verified,
-    engine::Core,
-    files::{Reader, open_or_missing},
-    key::Slot,
-    log::{Condition, KeyLog, Segment, Source, value_in},
-    version::Version,
+    EngineFile, EngineResult, VerifyProgress,
+    engine::EngineCore,
+    files::{BufferedReader, open_or_missing},
+    key::StoredValue,
+    log::{KeyLog, Segment, SegmentCondition, SegmentFile, read_value},
+    version::EngineVersion,
 };
 
 /// The progress of a pass.
 #[derive(Default)]
-pub(crate) struct Cursor {
-    step: Step,
+pub(crate) struct VerifyCursor {
+    step: VerifyStep,
     /// The newest files when the pass began. Later ones are left to the next pass, so that a pass
     /// ends even if the engine writes faster than it is verified.
     last_table: u32,
@@ -24,95 +24,102 @@ pub(crate) struct Cursor {
 
 /// The next thing to verify. A file that has been removed in the meantime is skipped.
 #[derive(Clone, Copy, Default)]
-enum Step {
+enum VerifyStep {
     #[default]
     Manifest,
     /// The block of the first table with at least this number.
     Table(u32, usize),
     /// The offset in one of the files of the first segment with at least this number.
-    Segment(u32, Source, u64),
+    Segment(u32, SegmentFile, u64),
 }
 
 /// Implements [`Engine::verify`](crate::Engine::verify).
-pub(crate) fn verify(core: &Core, cursor: &mut Cursor, budget_bytes: u64) -> Result<Verified> {
+pub(crate) fn verify(
+    core: &EngineCore,
+    cursor: &mut VerifyCursor,
+    budget_bytes: u64,
+) -> EngineResult<VerifyProgress> {
     let mut bytes = 0;
     while bytes < budget_bytes.max(1) {
-        core.is_well()?;
+        core.check_healthy()?;
         let version = core.version();
         cursor.step = match cursor.step {
-            Step::Manifest => {
-                bytes += core.manifest.lock().verify(&*core.folder)?;
+            VerifyStep::Manifest => {
+                bytes += core.manifest.lock().verify(&*core.dir)?;
                 cursor.last_table = version.tables.iter().map(|it| it.number).max().unwrap_or(0);
                 cursor.last_segment = version.segments.keys().max().copied().unwrap_or(0);
-                Step::Table(0, 0)
+                VerifyStep::Table(0, 0)
             }
-            Step::Table(number, block) => {
+            VerifyStep::Table(number, block) => {
                 let tables = version
                     .tables
                     .iter()
                     .filter(|table| (number..=cursor.last_table).contains(&table.number));
                 match tables.min_by_key(|table| table.number) {
-                    None => Step::Segment(0, Source::Log, 0),
-                    Some(table) if table.number > number => Step::Table(table.number, 0),
+                    None => VerifyStep::Segment(0, SegmentFile::WalWriter, 0),
+                    Some(table) if table.number > number => VerifyStep::Table(table.number, 0),
                     Some(table) => match table.verify_block(block) {
                         Some(checked) => {
                             bytes += checked;
-                            Step::Table(number, block + 1)
+                            VerifyStep::Table(number, block + 1)
                         }
                         None => {
-                            bytes += table.verify_index(&*core.folder);
-                            Step::Table(number + 1, 0)
+                            bytes += table.verify_index(&*core.dir);
+                            VerifyStep::Table(number + 1, 0)
                         }
                     },
                 }
             }
-            Step::Segment(number, source, from) => {
+            VerifyStep::Segment(number, source, from) => {
                 match version
                     .segments
                     .range(number..)
                     .find(|(next, _)| **next <= cursor.last_segment)
                 {
                     None => {
-                        cursor.step = Step::Manifest;
-                        return Ok(Verified { bytes, is_complete: true });
+                        cursor.step = VerifyStep::Manifest;
+                        return Ok(VerifyProgress { bytes, is_complete: true });
                     }
-                    Some((next, _)) if *next > number => Step::Segment(*next, Source::Log, 0),
+                    Some((next, _)) if *next > number => {
+                        VerifyStep::Segment(*next, SegmentFile::WalWriter, 0)
+                    }
                     Some((_, segment)) => {
                         let until = from.saturating_add(budget_bytes.max(1) - bytes);
                         let (at, is_done) =
                             verify_segment(core, &version, segment, source, from, until)?;
                         bytes += at - from;
                         match source {
-                            _ if !is_done => Step::Segment(number, source, at),
-                            Source::Log if number >= version.in_tables.segment => {
-                                Step::Segment(number, Source::Keys, 0)
+                            _ if !is_done => VerifyStep::Segment(number, source, at),
+                            SegmentFile::WalWriter if number >= version.flushed_until.segment => {
+                                VerifyStep::Segment(number, SegmentFile::Keys, 0)
                             }
-                            _ => Step::Segment(number + 1, Source::Log, 0),
+                            _ => VerifyStep::Segment(number + 1, SegmentFile::WalWriter, 0),
                         }
                     }
                 }
             }
         };
     }
-    Ok(Verified { bytes, is_complete: false })
+    Ok(VerifyProgress { bytes, is_complete: false })
 }
 
 /// Verifies the records of one file that start between two offsets. Returns the offset reached, and
 /// true if there is nothing more to verify in the file.
 fn verify_segment(
-    core: &Core,
-    version: &Version,
+    core: &EngineCore,
+    version: &EngineVersion,
     segment: &Segment,
-    source: Source,
+    source: SegmentFile,
     from: u64,
     until: u64,
-) -> Result<(u64, bool)> {
-    let name = if source == Source::Log { Segment::name } else { KeyLog::name }(segment.number);
+) -> EngineResult<(u64, bool)> {
+    let name =
+        if source == SegmentFile::WalWriter { Segment::name } else { KeyLog::name }(segment.number);
     // The file is opened by name, so that the check notices if it has been removed.
-    let Ok(file) = open_or_missing(&*core.folder, &name) else { return Ok((from, true)) };
+    let Ok(file) = open_or_missing(&*core.dir, &name) else { return Ok((from, true)) };
     let end = match source {
-        Source::Log => core.end_of(segment),
-        Source::Keys => {
+        SegmentFile::WalWriter => core.end_of(segment),
+        SegmentFile::Keys => {
             let keys = core.keys.lock();
             if keys.number == segment.number { keys.written } else { file.bytes().unwrap_or(0) }
         }
@@ -121,18 +128,18 @@ fn verify_segment(
     let is_intact = is_intact && file.bytes().is_ok();
     // The file may have been released, and even recycled, since the caller took its version.
     let current = core.version();
-    let is_needed = segment.number >= current.in_tables.segment
-        || (source == Source::Log && current.segments.contains_key(&segment.number));
+    let is_needed = segment.number >= current.flushed_until.segment
+        || (source == SegmentFile::WalWriter && current.segments.contains_key(&segment.number));
     if !is_intact && is_needed {
         tracing::warn!("{name} is corrupt or missing; moving its rows to other files");
-        if source == Source::Log {
-            segment.degrade(Condition::Damaged);
+        if source == SegmentFile::WalWriter {
+            segment.degrade(SegmentCondition::Damaged);
         }
         match segment.end() {
             None => core.end_segment()?,
             Some(_) => core.close_memtable(&*core.log()?),
         }
-        core.duties.wake();
+        core.maintenance_signal.wake();
     }
     Ok((at, at >= end || at < until))
 }
@@ -141,25 +148,25 @@ fn verify_segment(
 /// corrupt header or directory; garbage collection then checks the remaining values. Returns the
 /// offset reached, and true if there was no fault.
 fn walk(
-    version: &Version,
+    version: &EngineVersion,
     segment: &Segment,
-    file: &dyn File,
-    source: Source,
+    file: &dyn EngineFile,
+    source: SegmentFile,
     mut at: u64,
     until: u64,
 ) -> (u64, bool) {
-    let (mut reader, mut is_intact) = (Reader::of(file), true);
+    let (mut reader, mut is_intact) = (BufferedReader::new(file), true);
     while at < until {
         let Some(header) = segment.header(&mut reader, source, at) else { return (at, false) };
         let Some(rows) = header.rows(&mut reader, at, false) else { return (at, false) };
-        for (key, slot) in rows.into_iter().filter(|_| source == Source::Log) {
-            if let Slot::Apart(place) = slot
-                && (value_in(&mut reader, place).is_none() || reader.unreadable_until > at)
-                && segment.value(place).is_err()
+        for (key, slot) in rows.into_iter().filter(|_| source == SegmentFile::WalWriter) {
+            if let StoredValue::Separated(pointer) = slot
+                && (read_value(&mut reader, pointer).is_none() || reader.unreadable_until > at)
+                && segment.value(pointer).is_err()
             {
                 is_intact = false;
-                if version.get(&key) == Ok(Some(Slot::Apart(place))) {
-                    drop(version.value(&key, Slot::Apart(place)));
+                if version.get(&key) == Ok(Some(StoredValue::Separated(pointer))) {
+                    drop(version.value(&key, StoredValue::Separated(pointer)));
                 }
             }
         }

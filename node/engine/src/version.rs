@@ -1,7 +1,7 @@
-//! All that there is at one moment: memtables, tables and the segments with their values.
+//! Versions: immutable sets of memtables, tables and WAL segments.
 //!
-//! A version never changes; whatever changes makes another one. So a read, a scan or a snapshot goes on with what it has begun with,
-//! and the files that only it still needs stay open until it ends.
+//! Every change creates a new version. A read, scan or snapshot keeps the version that it started
+//! with, and the files of that version stay open until it ends.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,32 +13,32 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Damage, Mutation,
-    damage::Shared,
-    key::{Key, Place, Slot},
-    log::{Position, Segment},
+    Damage, EngineMutation,
+    damage::SharedEngineState,
+    key::{RowKey, StoredValue, ValuePointer},
+    log::{Segment, WalPosition},
     memtable::Memtable,
-    merge::{Merged, Rows},
-    table::Table,
+    merge::{MergeIterator, RowSource},
+    table::SsTable,
 };
 
 #[derive(Clone)]
-pub(crate) struct Version {
-    /// Newest first. The first one is written to.
+pub(crate) struct EngineVersion {
+    /// Newest first. Only the first one receives writes.
     pub memtables: Vec<Arc<Memtable>>,
     /// Newest first, all older than the memtables.
-    pub tables: Vec<Arc<Table>>,
+    pub tables: Vec<Arc<SsTable>>,
     pub segments: Arc<BTreeMap<u32, Arc<Segment>>>,
-    /// Up to here the log is in the tables.
-    pub in_tables: Position,
+    /// The WAL position up to which all rows are in tables.
+    pub flushed_until: WalPosition,
     /// The IDs of the holes that count as empty. An older snapshot still reports them as damage.
     pub resolved: Arc<BTreeSet<u64>>,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedEngineState>,
 }
 
-impl Version {
-    /// What is known of a row.
-    pub fn get(&self, key: &Key) -> Result<Option<Slot>, Damage> {
+impl EngineVersion {
+    /// Looks up the latest version of a row.
+    pub fn get(&self, key: &RowKey) -> Result<Option<StoredValue>, Damage> {
         if let Some(slot) = self.memtables.iter().find_map(|memtable| memtable.get(key)) {
             return Ok(Some(slot));
         }
@@ -53,49 +53,52 @@ impl Version {
     }
 
     /// Returns the value of a row.
-    pub fn read(&self, key: &Key) -> Result<Option<Bytes>, Damage> {
+    pub fn read(&self, key: &RowKey) -> Result<Option<Bytes>, Damage> {
         self.get(key)?.map_or(Ok(None), |slot| self.value(key, slot))
     }
 
-    /// The value that a slot stands for.
-    pub fn value(&self, key: &Key, slot: Slot) -> Result<Option<Bytes>, Damage> {
+    /// Resolves a stored value, reading it from the WAL if necessary.
+    pub fn value(&self, key: &RowKey, slot: StoredValue) -> Result<Option<Bytes>, Damage> {
         match slot {
-            Slot::Gone => Ok(None),
-            Slot::Beside(value) => Ok(Some(value.into())),
-            Slot::Apart(place) => {
+            StoredValue::Tombstone => Ok(None),
+            StoredValue::Inline(value) => Ok(Some(value.into())),
+            StoredValue::Separated(pointer) => {
                 // Garbage collection leaves a damaged row pointing at the segment that it removes.
-                let segment = self.segment(place).ok_or_else(|| "the file is missing".to_owned());
-                let value = segment.and_then(|segment| segment.value(place));
-                value.map(Some).map_err(|fault| self.shared.report_row(key, place, &fault))
+                let segment = self.segment(pointer).ok_or_else(|| "the file is missing".to_owned());
+                let value = segment.and_then(|segment| segment.value(pointer));
+                value.map(Some).map_err(|fault| self.shared.report_row(key, pointer, &fault))
             }
         }
     }
 
-    fn segment(&self, place: Place) -> Option<Arc<Segment>> {
-        let number = place.segment;
+    fn segment(&self, pointer: ValuePointer) -> Option<Arc<Segment>> {
+        let number = pointer.segment;
         let older = self.segments.get(&number).cloned();
-        // the log may have gone on in another segment since this version was taken
+        // The WAL may have switched to a new segment since this version was created.
         older.or_else(|| self.memtables.iter().find_map(|memtable| memtable.segment(number)))
     }
 
     fn is_resolved(&self, hole: &Damage) -> bool {
-        self.resolved.contains(&hole.id) || self.shared.mutation == Some(Mutation::HideDamagedBlock)
+        self.resolved.contains(&hole.id)
+            || self.shared.mutation == Some(EngineMutation::HideDamagedBlock)
     }
 
     /// Returns the unresolved holes of a table.
-    pub fn open_holes(&self, table: &Table) -> Vec<Damage> {
+    pub fn open_holes(&self, table: &SsTable) -> Vec<Damage> {
         let holes = table.holes().into_iter().map(|hole| hole.damage);
         holes.filter(|hole| !self.is_resolved(hole)).collect()
     }
 
-    /// All rows in order, removed ones too.
-    pub fn rows(self: &Arc<Self>, from: Bound<&Key>) -> Merged {
+    /// Returns all rows in order, including tombstones.
+    pub fn rows(self: &Arc<Self>, from: Bound<&RowKey>) -> MergeIterator {
         let newest = self.memtables.iter().map(|memtable| memtable_rows(memtable, from));
-        Merged::of(newest.chain(self.tables.iter().map(|table| self.table_rows(table, from))))
+        MergeIterator::new(
+            newest.chain(self.tables.iter().map(|table| self.table_rows(table, from))),
+        )
     }
 
     /// Returns the rows and unresolved holes of one table.
-    pub fn table_rows(self: &Arc<Self>, table: &Arc<Table>, from: Bound<&Key>) -> Rows {
+    pub fn table_rows(self: &Arc<Self>, table: &Arc<SsTable>, from: Bound<&RowKey>) -> RowSource {
         let (version, table) = (self.clone(), table.clone());
         Box::new(table.clone().rows(from).filter_map(move |row| match row {
             Ok(row) => Some(Ok(row)),
@@ -104,31 +107,32 @@ impl Version {
         }))
     }
 
-    /// About how many rows lie between two keys. Those that were changed lately may count several times.
-    pub fn count(&self, from: &Key, to: Option<&Key>) -> u64 {
+    /// Estimates the number of rows between two keys. Recently overwritten rows may be counted more
+    /// than once.
+    pub fn count(&self, from: &RowKey, to: Option<&RowKey>) -> u64 {
         let newest = self.memtables.iter().map(|memtable| memtable.count(from, to));
         newest.chain(self.tables.iter().map(|table| table.count(from, to))).sum()
     }
 }
 
-/// The rows of a memtable in order, page by page: it may be written to meanwhile.
+/// Iterates over a memtable in pages, so that concurrent writes are not blocked.
 struct MemtableRows {
     memtable: Arc<Memtable>,
-    from: Bound<Key>,
-    page: vec::IntoIter<(Key, Slot)>,
+    from: Bound<RowKey>,
+    page: vec::IntoIter<(RowKey, StoredValue)>,
     page_rows: usize,
 }
 
 const PAGE_ROWS_MAX: usize = 512;
 
 /// Returns the rows of one memtable.
-pub(crate) fn memtable_rows(memtable: &Arc<Memtable>, from: Bound<&Key>) -> Rows {
+pub(crate) fn memtable_rows(memtable: &Arc<Memtable>, from: Bound<&RowKey>) -> RowSource {
     let (memtable, from) = (memtable.clone(), from.cloned());
     Box::new(MemtableRows { memtable, from, page: Vec::new().into_iter(), page_rows: 16 }.map(Ok))
 }
 
 impl Iterator for MemtableRows {
-    type Item = (Key, Slot);
+    type Item = (RowKey, StoredValue);
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.page.len() == 0 {

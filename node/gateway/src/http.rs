@@ -1,15 +1,17 @@
-//! The HTTP door: a cluster for every language, and its metrics for Prometheus.
+//! The HTTP gateway: a REST API for the cluster, and Prometheus metrics.
 //!
-//! It stands beside the nodes and not in them, on top of the client that Rust programs embed. A request comes in at [`serve`](serve()), which bounds what
-//! strangers can take up. The table in `resources.rs` says what can be asked; `door.rs` has the way of a request: who asks (`guard.rs`,
-//! [`crate::tokens`]), with which choices (`query.rs`), and who answers (`keys.rs`, `listing.rs`, `events.rs` and so on). `console.rs` has the pages at `/ui/`. What goes wrong is a
-//! `problem.rs`.
+//! The gateway runs as a separate process on top of the Rust client. [`serve`](serve()) accepts
+//! connections and limits the resources of unauthenticated peers. `resources.rs` defines the
+//! endpoints. `gateway.rs` handles a request: it authenticates the caller (`guard.rs`,
+//! [`crate::tokens`]), parses the query (`query.rs`) and calls the handler (`keys.rs`,
+//! `listing.rs`, `events.rs` and others). `console.rs` serves the web console at `/ui/`, and
+//! `problem.rs` formats errors.
 
 mod cluster;
 mod conditions;
 mod console;
-mod door;
 mod events;
+mod gateway;
 mod guard;
 mod health;
 mod keys;
@@ -26,5 +28,5 @@ mod resources;
 mod serve;
 mod transaction;
 
-pub use door::Door;
+pub use gateway::HttpGateway;
 pub use serve::serve;

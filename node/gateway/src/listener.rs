@@ -1,10 +1,10 @@
-//! The listener: what strangers can take up is bounded before a request is looked at.
+//! Accepts connections and limits what unauthenticated peers can consume.
 //!
-//! | what | bound | past it |
+//! | resource | limit | when exceeded |
 //! |---|---|---|
-//! | connections | [`CONNECTIONS_MAX`] | a refusal at once; with TLS the connection ends |
-//! | the handshake of TLS | 10 s; it counts as a connection from its start | the connection ends |
-//! | a reader that takes nothing | 30 s | the connection ends |
+//! | connections | [`CONNECTIONS_MAX`] | rejected immediately (with TLS, closed) |
+//! | TLS handshake | 10 s; counts as a connection | connection closed |
+//! | client that does not read | 30 s | connection closed |
 
 use std::{
     io::{self, Write as _},
@@ -22,40 +22,41 @@ use tokio::{
     time::{Instant, Sleep, sleep, timeout},
 };
 
-/// Most connections at a moment.
+/// The maximum number of concurrent connections.
 pub const CONNECTIONS_MAX: usize = 2048;
 
-/// How long a handshake of TLS may take.
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+/// The timeout of a TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a reader may take nothing of what is sent to him.
-const STALLED_LIMIT: Duration = Duration::from_secs(30);
+/// The time after which a connection is closed if the client reads nothing.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long requests may take to end when the door closes.
-const CLOSING_LIMIT: Duration = Duration::from_secs(5);
+/// The grace period for requests in progress at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause after a failed accept: there are no more file descriptors, for example.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The delay after a failed accept, e.g. when the process is out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A connection, with or without TLS.
 pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
 
-/// Runs `serve` for each connection until `stop`. Then it accepts no more, sets `closing`, and gives the connections a moment to end.
-/// `full` is sent to whoever is one too many.
+/// Runs `serve` for each connection until `stop` completes. It then stops accepting, sets `closing`
+/// and waits briefly for the connections to end. `rejection` is sent to clients that exceed the
+/// connection limit.
 pub async fn accept<Served: Future<Output = ()> + Send>(
     listener: TcpListener,
     tls: Option<Https>,
-    full: &[u8],
+    rejection: &[u8],
     closing: &watch::Sender<bool>,
     stop: impl Future<Output = ()>,
     serve: impl FnOnce(Box<dyn Socket>) -> Served + Clone + Send + 'static,
 ) {
     let mut connections = JoinSet::new();
-    let mut renewal = JoinSet::new(); // it ends with us
+    let mut renewal = JoinSet::new(); // aborted when this function returns
     if let Some(tls) = &tls {
-        renewal.spawn(tls.clone().follow_files());
+        renewal.spawn(tls.clone().watch_files());
     }
     let mut stop = pin!(stop);
     loop {
@@ -68,68 +69,70 @@ pub async fn accept<Served: Future<Output = ()> + Send>(
             Ok((socket, _)) if connections.len() >= CONNECTIONS_MAX => {
                 if tls.is_none() {
                     // not `try_write`: the runtime does not know yet that a new socket is writable
-                    let _ = socket.into_std().and_then(|mut socket| socket.write_all(full));
+                    let _ = socket.into_std().and_then(|mut socket| socket.write_all(rejection));
                 }
             }
             Ok((socket, _)) => {
-                let _ = socket.set_nodelay(true); // slower without, and no worse
+                let _ = socket.set_nodelay(true); // a failure only costs latency
                 let (tls, serve) = (tls.clone(), serve.clone());
                 connections.spawn(async move {
-                    if let Some(socket) = handshake(tls, Patient::new(socket)).await {
+                    if let Some(socket) = handshake(tls, WriteTimeoutStream::new(socket)).await {
                         serve(socket).await;
                     }
                 });
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
     drop(listener);
     closing.send_replace(true);
     let _ =
-        timeout(CLOSING_LIMIT, async { while connections.join_next().await.is_some() {} }).await;
+        timeout(SHUTDOWN_TIMEOUT, async { while connections.join_next().await.is_some() {} }).await;
 }
 
-/// None if the handshake fails or takes too long.
+/// Performs the TLS handshake, if TLS is enabled. Returns `None` on failure or timeout.
 async fn handshake(tls: Option<Https>, socket: impl Socket + 'static) -> Option<Box<dyn Socket>> {
     match tls {
         None => Some(Box::new(socket)),
-        Some(tls) => Some(Box::new(timeout(HANDSHAKE_LIMIT, tls.accept(socket)).await.ok()?.ok()?)),
+        Some(tls) => {
+            Some(Box::new(timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)).await.ok()?.ok()?))
+        }
     }
 }
 
-/// A socket that gives up a reader who takes nothing.
-struct Patient {
+/// A TCP stream whose writes time out if the client stops reading.
+struct WriteTimeoutStream {
     socket: TcpStream,
-    /// When to give up, if a write waits.
-    until: Pin<Box<Sleep>>,
-    waits: bool,
+    /// The deadline of the blocked write, if there is one.
+    deadline: Pin<Box<Sleep>>,
+    is_blocked: bool,
 }
 
-impl Patient {
+impl WriteTimeoutStream {
     fn new(socket: TcpStream) -> Self {
-        Patient { socket, until: Box::pin(sleep(STALLED_LIMIT)), waits: false }
+        WriteTimeoutStream { socket, deadline: Box::pin(sleep(WRITE_TIMEOUT)), is_blocked: false }
     }
 
-    fn bounded<T>(
+    fn with_timeout<T>(
         &mut self,
         context: &mut Context<'_>,
-        wrote: Poll<io::Result<T>>,
+        result: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let waited = std::mem::replace(&mut self.waits, wrote.is_pending());
-        if wrote.is_ready() {
-            return wrote;
+        let was_blocked = std::mem::replace(&mut self.is_blocked, result.is_pending());
+        if result.is_ready() {
+            return result;
         }
-        if !waited {
-            self.until.as_mut().reset(Instant::now() + STALLED_LIMIT);
+        if !was_blocked {
+            self.deadline.as_mut().reset(Instant::now() + WRITE_TIMEOUT);
         }
-        self.until.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        self.deadline.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
-impl AsyncRead for Patient {
+impl AsyncRead for WriteTimeoutStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -139,14 +142,14 @@ impl AsyncRead for Patient {
     }
 }
 
-impl AsyncWrite for Patient {
+impl AsyncWrite for WriteTimeoutStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let wrote = Pin::new(&mut self.socket).poll_write(context, bytes);
-        self.bounded(context, wrote)
+        let result = Pin::new(&mut self.socket).poll_write(context, bytes);
+        self.with_timeout(context, result)
     }
 
     fn poll_write_vectored(
@@ -154,8 +157,8 @@ impl AsyncWrite for Patient {
         context: &mut Context<'_>,
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let wrote = Pin::new(&mut self.socket).poll_write_vectored(context, bytes);
-        self.bounded(context, wrote)
+        let result = Pin::new(&mut self.socket).poll_write_vectored(context, bytes);
+        self.with_timeout(context, result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -177,20 +180,21 @@ mod tests {
 
     use super::*;
 
-    /// Whoever connects and says nothing takes up a place for a moment only.
     #[tokio::test(start_paused = true)]
-    async fn a_handshake_is_given_up() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let [certificate, key] = ["certificate", "key"].map(|name| folder.path().join(name));
-        let made = rcgen::generate_simple_self_signed(["a".to_owned()]).expect("a certificate");
-        std::fs::write(&certificate, made.cert.pem()).expect("writable");
-        std::fs::write(&key, made.signing_key.serialize_pem()).expect("writable");
-        std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).expect("ours");
-        let https = Https::load(&certificate, &key).expect("good files");
+    async fn stalled_tls_handshake_times_out() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let [certificate, key] = ["certificate", "key"].map(|name| dir.path().join(name));
+        let generated =
+            rcgen::generate_simple_self_signed(["a".to_owned()]).expect("a certificate");
+        std::fs::write(&certificate, generated.cert.pem()).expect("writable");
+        std::fs::write(&key, generated.signing_key.serialize_pem()).expect("writable");
+        std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600))
+            .expect("the test owns the file");
+        let https = Https::load(&certificate, &key).expect("valid certificate and key");
 
-        let (socket, _silent) = tokio::io::duplex(1024);
-        let began = Instant::now();
+        let (socket, _idle_peer) = tokio::io::duplex(1024);
+        let started = Instant::now();
         assert!(handshake(Some(https), socket).await.is_none());
-        assert_eq!(began.elapsed().as_secs(), HANDSHAKE_LIMIT.as_secs());
+        assert_eq!(started.elapsed().as_secs(), HANDSHAKE_TIMEOUT.as_secs());
     }
 }

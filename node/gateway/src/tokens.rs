@@ -1,20 +1,21 @@
-//! Bearer tokens: who may come in, to which buckets, until when.
+//! Bearer tokens for the gateways: permissions, buckets and expiry.
 //!
-//! A token is 32 random bytes as text. Only its hash is kept, in a file that its owner alone can read:
+//! A token is 32 random bytes encoded as text. Only its hash is stored, in a file that only its
+//! owner can read:
 //!
 //! ```toml
 //! [[token]]
 //! name = "shop"
-//! hash = "5f0c…"                     # blake3 of the token, which nobody can turn back
-//! may = "write"                      # read, write or manage
+//! hash = "5f0c…"                     # BLAKE3 hash of the token
+//! allow = "write"                    # read, write or manage
 //! buckets = ["carts", "orders-*"]
-//! until = "2027-01-01T00:00:00Z"     # absent: no end
-//! choices = "r 1 w 2"                # defaults of Redis connections; absent: the bucket's
+//! until = "2027-01-01T00:00:00Z"     # optional expiry time
+//! options = "r 1 w 2"                # optional defaults for Redis connections
 //! ```
 //!
 //! A gateway never uses a copy of the file that is older than 100 ms, and a revocation waits that
-//! long before it returns. Tokens are checked again before each reply. The cluster itself
-//! knows nothing of tokens: it sees the certificate of the door, so no token can do what that certificate may not.
+//! long before it returns. Tokens are checked again before each reply. The cluster sees only the
+//! gateway's certificate, so a token can never exceed the permissions of that certificate.
 
 use std::{
     collections::BTreeMap,
@@ -31,167 +32,167 @@ use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// How often the file is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The interval between checks of the token file for changes.
+const RELOAD_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The name of the file beside the profile of the cluster.
-pub const FILE: &str = "http-tokens.toml";
+/// The name of the token file, which is stored next to the cluster profile.
+pub const TOKEN_FILE_NAME: &str = "http-tokens.toml";
 
-/// What a token begins with: whoever finds one in a log knows what it is.
-const BEGINS: &str = "atoll_";
+/// The prefix that makes a token recognizable, e.g. in a log.
+const TOKEN_PREFIX: &str = "atoll_";
 
-/// How long a link to the console waits for somebody.
-const LINK_LASTS: Duration = Duration::from_secs(120);
+/// The lifetime of an unused console login link.
+const LINK_TTL: Duration = Duration::from_secs(120);
 
-/// How long somebody who came by a link stays.
-pub const SESSION_LASTS: Duration = Duration::from_secs(12 * 3600);
+/// The lifetime of a console session.
+pub const SESSION_TTL: Duration = Duration::from_secs(12 * 3600);
 
-/// Most tokens in a file.
+/// The maximum number of tokens in a file.
 const TOKENS_MAX: usize = 1000;
 
-/// Whom a token lets in.
+/// The name, permissions and expiry of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Grant {
-    /// Whose it is, for people.
+pub struct TokenGrant {
+    /// A human-readable name.
     pub name: String,
     /// The hash of the token, in hex.
     hash: String,
-    /// What may be done with the buckets.
-    #[serde(with = "right")]
-    pub may: Right,
-    /// With which.
+    /// The permission on the buckets.
+    #[serde(alias = "may", with = "right")]
+    pub allow: Right,
+    /// The buckets that the permission applies to.
     pub buckets: Vec<BucketPattern>,
-    /// When it ends.
-    #[serde(default, skip_serializing_if = "Option::is_none", with = "moment")]
+    /// The expiry time, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "rfc3339")]
     pub until: Option<SystemTime>,
-    /// The quorum choices that a Redis connection begins with, as `ATOLL.USE` takes them.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub choices: String,
-    /// It is a link to the console: good for nothing but one exchange for a token.
+    /// The initial quorum options of a Redis connection, in `ATOLL.USE` syntax.
+    #[serde(default, alias = "choices", skip_serializing_if = "String::is_empty")]
+    pub options: String,
+    /// True for a console login link, which can only be exchanged for a session token, once.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     link: bool,
 }
 
-impl Grant {
-    /// Whether it lets its owner do this with a bucket.
+impl TokenGrant {
+    /// Returns true if the token has `right` on `bucket`.
     pub fn allows(&self, right: Right, bucket: &str) -> bool {
         // `carts@5f0c21aa` is one of several buckets called `carts`
         let bucket = bucket.split('@').next().unwrap_or(bucket);
-        self.may >= right && self.buckets.iter().any(|pattern| pattern.covers(bucket))
+        self.allow >= right && self.buckets.iter().any(|pattern| pattern.matches(bucket))
     }
 
-    /// Whether it is over.
-    pub fn is_over(&self) -> bool {
+    /// Returns true if the token has expired.
+    pub fn is_expired(&self) -> bool {
         self.until.is_some_and(|until| until <= SystemTime::now())
     }
 }
 
-/// Why the file cannot be used, or changed so.
+/// An error while reading or changing the token file.
 #[derive(Debug, thiserror::Error)]
 pub enum TokensError {
-    /// The file itself.
+    /// The file cannot be accessed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Others can read it.
+    /// The file is accessible to other users.
     #[error("{path} is readable by others (mode {mode:03o}); run: chmod 600 {path}", path = path.display())]
-    Open {
+    InsecurePermissions {
         /// The file.
         path: PathBuf,
         /// Its permissions.
         mode: u32,
     },
-    /// It is no list of tokens.
-    #[error("{} is no list of tokens: {reason}", path.display())]
+    /// The file cannot be parsed.
+    #[error("invalid token file {}: {reason}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The parse error.
         reason: String,
     },
-    /// A name stands for one token.
-    #[error("there is a token `{0}` already; revoke it first, or choose another name")]
-    Taken(String),
-    /// Nobody has it.
-    #[error("there is no token `{0}`")]
+    /// A token with this name already exists.
+    #[error("token `{0}` already exists; revoke it first or choose another name")]
+    NameInUse(String),
+    /// No token has this name.
+    #[error("token `{0}` does not exist")]
     Unknown(String),
-    /// There are as many as there may be.
-    #[error("there are {TOKENS_MAX} tokens, as many as a file may have; revoke some")]
+    /// The file has reached the token limit.
+    #[error("the limit of {TOKENS_MAX} tokens has been reached; revoke unused tokens")]
     TooMany,
 }
 
-/// The file in which they lie.
+/// The file that stores the token hashes and grants.
 #[derive(Clone, Debug)]
 pub struct TokenFile {
     path: PathBuf,
 }
 
-/// The whole of it.
+/// The TOML structure of the token file.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Contents {
+struct TokenFileContents {
     #[serde(default)]
-    token: Vec<Grant>,
+    token: Vec<TokenGrant>,
 }
 
 impl TokenFile {
-    /// The file at this path, which need not exist yet.
+    /// Refers to the token file at `path`, which need not exist yet.
     pub fn at(path: impl Into<PathBuf>) -> Self {
         TokenFile { path: path.into() }
     }
 
-    /// Where it is.
+    /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// All tokens; none if there is no file.
+    /// Loads all tokens. A missing file has none.
     ///
     /// # Errors
     /// See [`TokensError`].
-    pub fn load(&self) -> Result<Vec<Grant>, TokensError> {
+    pub fn load(&self) -> Result<Vec<TokenGrant>, TokensError> {
         let Some(text) = files::read(&self.path)? else { return Ok(Vec::new()) };
-        let found = fs::metadata(&self.path).map_err(FileError::of("read", &self.path))?;
+        let found = fs::metadata(&self.path).map_err(FileError::context("read", &self.path))?;
         let mode = found.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
-            return Err(TokensError::Open { path: self.path.clone(), mode });
+            return Err(TokensError::InsecurePermissions { path: self.path.clone(), mode });
         }
-        let contents: Contents = toml::from_str(&text).map_err(|reason| {
+        let contents: TokenFileContents = toml::from_str(&text).map_err(|reason| {
             let path = self.path.clone();
             TokensError::Malformed { path, reason: reason.message().to_owned() }
         })?;
         Ok(contents.token)
     }
 
-    /// Draws a token and lets it in. It is given back once and kept nowhere.
+    /// Generates a token and stores its hash. The token itself is returned and not stored.
     ///
     /// # Errors
-    /// See [`TokensError`]; the name may be taken.
+    /// See [`TokensError`]. The name may already be in use.
     pub fn create(
         &self,
         name: &str,
-        may: Right,
+        allow: Right,
         buckets: Vec<BucketPattern>,
         until: Option<SystemTime>,
-        choices: &str,
+        options: &str,
     ) -> Result<String, TokensError> {
-        let token = drawn();
-        self.change(|all| {
-            all.retain(|grant| grant.name != name || !grant.is_over());
-            if all.iter().any(|grant| grant.name == name) {
-                return Err(TokensError::Taken(name.to_owned()));
+        let token = generate_token();
+        self.change(|grants| {
+            grants.retain(|grant| grant.name != name || !grant.is_expired());
+            if grants.iter().any(|grant| grant.name == name) {
+                return Err(TokensError::NameInUse(name.to_owned()));
             }
-            if all.len() >= TOKENS_MAX {
+            if grants.len() >= TOKENS_MAX {
                 return Err(TokensError::TooMany);
             }
             let (name, hash) = (name.to_owned(), hash_of(&token));
-            all.push(Grant {
+            grants.push(TokenGrant {
                 name,
                 hash,
-                may,
+                allow,
                 buckets,
                 until,
-                choices: choices.to_owned(),
+                options: options.to_owned(),
                 link: false,
             });
             Ok(())
@@ -199,25 +200,25 @@ impl TokenFile {
         Ok(token)
     }
 
-    /// Makes a link to the console: what somebody shows at `/ui/enter`, once and soon.
+    /// Creates a short-lived, single-use console login code for `/ui/enter`.
     ///
     /// # Errors
     /// See [`TokensError`].
     pub fn link(&self) -> Result<String, TokensError> {
-        let link = drawn();
-        self.change(|all| {
-            all.retain(|grant| !grant.name.starts_with(CONSOLE) || !grant.is_over());
-            if all.len() >= TOKENS_MAX {
+        let link = generate_token();
+        self.change(|grants| {
+            grants.retain(|grant| !grant.name.starts_with(CONSOLE_PREFIX) || !grant.is_expired());
+            if grants.len() >= TOKENS_MAX {
                 return Err(TokensError::TooMany);
             }
             let hash = hash_of(&link);
-            all.push(Grant {
-                name: format!("{CONSOLE}{}", &hash[..6]),
+            grants.push(TokenGrant {
+                name: format!("{CONSOLE_PREFIX}{}", &hash[..6]),
                 hash,
-                may: Right::Write,
-                buckets: vec!["*".parse().expect("a pattern")],
-                until: Some(SystemTime::now() + LINK_LASTS),
-                choices: String::new(),
+                allow: Right::Write,
+                buckets: vec!["*".parse().expect("valid pattern")],
+                until: Some(SystemTime::now() + LINK_TTL),
+                options: String::new(),
                 link: true,
             });
             Ok(())
@@ -225,140 +226,141 @@ impl TokenFile {
         Ok(link)
     }
 
-    /// A token for a link, which is good no more; none if it was not.
+    /// Exchanges a login link for a session token and invalidates the link. Returns `None` if the
+    /// link is not valid.
     fn exchange(&self, link: &str) -> Result<Option<String>, TokensError> {
-        let (token, hash) = (drawn(), hash_of(link));
-        // strangers can ask as well: nothing is written for them
+        let (token, hash) = (generate_token(), hash_of(link));
+        // unauthenticated peers can call this, so do not write the file for an unknown link
         if !self.load()?.iter().any(|grant| grant.link && grant.hash == hash) {
             return Ok(None);
         }
-        let mut is_good = false;
-        self.change(|all| {
-            let mut links = all.iter_mut().filter(|grant| grant.link && !grant.is_over());
+        let mut is_valid = false;
+        self.change(|grants| {
+            let mut links = grants.iter_mut().filter(|grant| grant.link && !grant.is_expired());
             if let Some(grant) = links.find(|grant| grant.hash == hash) {
                 grant.hash = hash_of(&token);
-                grant.until = Some(SystemTime::now() + SESSION_LASTS);
-                (grant.link, is_good) = (false, true);
+                grant.until = Some(SystemTime::now() + SESSION_TTL);
+                (grant.link, is_valid) = (false, true);
             }
             Ok(())
         })?;
-        Ok(is_good.then_some(token))
+        Ok(is_valid.then_some(token))
     }
 
     /// Removes a token, and blocks until no running gateway accepts it.
     ///
     /// # Errors
-    /// See [`TokensError`]; there may be none of that name.
+    /// See [`TokensError`]. The token may not exist.
     pub fn revoke(&self, name: &str) -> Result<(), TokensError> {
-        self.change(|all| {
-            let before = all.len();
-            all.retain(|grant| grant.name != name);
-            if all.len() < before { Ok(()) } else { Err(TokensError::Unknown(name.to_owned())) }
+        self.change(|grants| {
+            let before = grants.len();
+            grants.retain(|grant| grant.name != name);
+            if grants.len() < before { Ok(()) } else { Err(TokensError::Unknown(name.to_owned())) }
         })?;
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(RELOAD_INTERVAL);
         Ok(())
     }
 
-    /// One change after the other: whoever changes the file holds the lock of its folder.
+    /// Applies `change` to the file while holding an exclusive lock on its directory.
     fn change(
         &self,
-        change: impl FnOnce(&mut Vec<Grant>) -> Result<(), TokensError>,
+        change: impl FnOnce(&mut Vec<TokenGrant>) -> Result<(), TokensError>,
     ) -> Result<(), TokensError> {
-        let folder = files::folder_of(&self.path);
-        let lock = File::open(folder).map_err(FileError::of("open", folder))?;
-        lock.lock().map_err(FileError::of("lock", folder))?;
-        let mut contents = Contents { token: self.load()? };
+        let dir = files::parent_dir(&self.path);
+        let lock = File::open(dir).map_err(FileError::context("open", dir))?;
+        lock.lock().map_err(FileError::context("lock", dir))?;
+        let mut contents = TokenFileContents { token: self.load()? };
         change(&mut contents.token)?;
-        let text = toml::to_string(&contents).expect("it is plain data");
+        let text = toml::to_string(&contents).expect("tokens are always serializable");
         Ok(files::write(&self.path, &text, files::SECRET)?)
     }
 }
 
-/// What the names of those begin with who came by a link.
-const CONSOLE: &str = "console ";
+/// The name prefix of console links and sessions.
+const CONSOLE_PREFIX: &str = "console ";
 
-/// A new token. Whoever finds one in a log knows what it is.
-fn drawn() -> String {
-    format!("{BEGINS}{}", BASE64URL_NOPAD.encode(&rand::random::<[u8; 32]>()))
+/// Generates a random token.
+fn generate_token() -> String {
+    format!("{TOKEN_PREFIX}{}", BASE64URL_NOPAD.encode(&rand::random::<[u8; 32]>()))
 }
 
 fn hash_of(token: &str) -> String {
     HEXLOWER.encode(blake3::hash(token.as_bytes()).as_bytes())
 }
 
-/// The tokens as the door knows them.
-pub struct Tokens {
+/// A gateway's cached view of the token file.
+pub struct TokenStore {
     file: TokenFile,
-    known: Mutex<Known>,
+    cache: Mutex<TokenCache>,
 }
 
-struct Known {
-    looked: Instant,
-    /// Which file it was: it is replaced as a whole.
+struct TokenCache {
+    checked_at: Instant,
+    /// The inode, size and modification time of the file, which is always replaced atomically.
     stamp: Option<(u64, u64, SystemTime)>,
-    grants: BTreeMap<String, Arc<Grant>>,
+    grants: BTreeMap<String, Arc<TokenGrant>>,
 }
 
-impl Tokens {
-    /// Those of this file.
+impl TokenStore {
+    /// Loads the tokens from `file`.
     ///
     /// # Errors
     /// See [`TokensError`].
-    pub fn of(file: TokenFile) -> Result<Self, TokensError> {
+    pub fn open(file: TokenFile) -> Result<Self, TokensError> {
         let stamp = stamp(file.path());
         let grants = by_hash(file.load()?);
-        let known = Mutex::new(Known { looked: Instant::now(), stamp, grants });
-        Ok(Tokens { file, known })
+        let cache = Mutex::new(TokenCache { checked_at: Instant::now(), stamp, grants });
+        Ok(TokenStore { file, cache })
     }
 
-    /// What a token stands for now; none if nothing.
-    pub fn find(&self, token: &str) -> Option<Arc<Grant>> {
-        // whoever measures how long this takes learns of a hash, and not of the token
+    /// Returns the current grant of a token, or `None` if the token is not valid.
+    pub fn find(&self, token: &str) -> Option<Arc<TokenGrant>> {
+        // the lookup uses the hash, so its timing reveals nothing about the token
         self.find_hash(&hash_of(token))
     }
 
     /// Returns the current grant of a token that was found earlier, or `None` if it was revoked.
-    pub(crate) fn find_again(&self, earlier: &Grant) -> Option<Arc<Grant>> {
+    pub(crate) fn find_again(&self, earlier: &TokenGrant) -> Option<Arc<TokenGrant>> {
         self.find_hash(&earlier.hash)
     }
 
-    fn find_hash(&self, hash: &str) -> Option<Arc<Grant>> {
-        let mut known = self.known.lock();
-        if known.looked.elapsed() >= LOOK_EVERY {
-            known.look(&self.file);
+    fn find_hash(&self, hash: &str) -> Option<Arc<TokenGrant>> {
+        let mut cache = self.cache.lock();
+        if cache.checked_at.elapsed() >= RELOAD_INTERVAL {
+            cache.reload(&self.file);
         }
-        let grant = known.grants.get(hash);
-        grant.filter(|grant| !grant.is_over() && !grant.link).cloned()
+        let grant = cache.grants.get(hash);
+        grant.filter(|grant| !grant.is_expired() && !grant.link).cloned()
     }
 
-    /// A token for a link to the console; none if the link is good no more.
-    pub fn enter(&self, link: &str) -> Option<String> {
+    /// Exchanges a console login link for a session token. Returns `None` if the link is not valid.
+    pub fn redeem_link(&self, link: &str) -> Option<String> {
         let token = self.file.exchange(link).unwrap_or_else(|error| {
-            tracing::warn!(%error, "nobody is let in until the tokens can be written");
+            tracing::warn!(%error, "cannot update the token file; rejecting the console login");
             None
         });
-        self.known.lock().look(&self.file);
+        self.cache.lock().reload(&self.file);
         token
     }
 }
 
-impl Known {
-    fn look(&mut self, file: &TokenFile) {
-        self.looked = Instant::now();
+impl TokenCache {
+    fn reload(&mut self, file: &TokenFile) {
+        self.checked_at = Instant::now();
         let stamp = stamp(file.path());
         if stamp.is_some() && stamp == self.stamp {
             return;
         }
         self.stamp = stamp;
-        // a file that cannot be read may have taken somebody's token away: then nobody comes in
+        // fail closed: the unreadable file may contain a revocation
         let grants = file.load().inspect_err(|error| {
-            tracing::warn!(%error, "nobody is let in until the tokens can be read");
+            tracing::warn!(%error, "cannot read the token file; rejecting all tokens");
         });
         self.grants = by_hash(grants.unwrap_or_default());
     }
 }
 
-fn by_hash(grants: Vec<Grant>) -> BTreeMap<String, Arc<Grant>> {
+fn by_hash(grants: Vec<TokenGrant>) -> BTreeMap<String, Arc<TokenGrant>> {
     grants.into_iter().map(|grant| (grant.hash.clone(), Arc::new(grant))).collect()
 }
 
@@ -367,7 +369,7 @@ fn stamp(path: &Path) -> Option<(u64, u64, SystemTime)> {
     Some((found.ino(), found.len(), found.modified().ok()?))
 }
 
-/// Rights by their words.
+/// Serializes a [`Right`](atoll_wire::Right) by its name.
 mod right {
     use atoll_wire::Right;
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
@@ -376,36 +378,38 @@ mod right {
         right: &Right,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(right.word())
+        serializer.serialize_str(right.as_str())
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Right, D::Error> {
-        let word = String::deserialize(from)?;
-        let right = Right::ALL.into_iter().find(|right| right.word() == word);
-        right.ok_or_else(|| D::Error::custom(format!("`{word}` is not read, write or manage")))
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Right, D::Error> {
+        let label = String::deserialize(deserializer)?;
+        let right = Right::ALL.into_iter().find(|right| right.as_str() == label);
+        right.ok_or_else(|| D::Error::custom(format!("`{label}` is not read, write or manage")))
     }
 }
 
-/// Moments as RFC 3339 has them.
-mod moment {
+/// Serializes an optional time in RFC 3339 format.
+mod rfc3339 {
     use std::time::SystemTime;
 
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
     pub(super) fn serialize<S: Serializer>(
-        moment: &Option<SystemTime>,
+        time: &Option<SystemTime>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        match moment {
-            Some(moment) => serializer.collect_str(&humantime::format_rfc3339_seconds(*moment)),
+        match time {
+            Some(time) => serializer.collect_str(&humantime::format_rfc3339_seconds(*time)),
             None => serializer.serialize_none(),
         }
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        from: D,
+        deserializer: D,
     ) -> Result<Option<SystemTime>, D::Error> {
-        let text = String::deserialize(from)?;
+        let text = String::deserialize(deserializer)?;
         humantime::parse_rfc3339(&text).map(Some).map_err(D::Error::custom)
     }
 }
@@ -418,83 +422,83 @@ mod tests {
         texts.iter().map(|text| text.parse().expect("a pattern")).collect()
     }
 
-    fn file(folder: &tempfile::TempDir) -> TokenFile {
-        TokenFile::at(folder.path().join(FILE))
+    fn file(dir: &tempfile::TempDir) -> TokenFile {
+        TokenFile::at(dir.path().join(TOKEN_FILE_NAME))
     }
 
-    /// As if the time between two looks were over.
-    fn look_now(tokens: &Tokens) {
-        tokens.known.lock().look(&tokens.file);
+    /// Reloads the file without waiting for the reload interval.
+    fn reload_now(tokens: &TokenStore) {
+        tokens.cache.lock().reload(&tokens.file);
     }
 
-    /// From its creation to its revocation, with what it may do in between; the token itself lies nowhere.
     #[test]
-    fn the_life_of_a_token() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = file(&folder);
-        let tokens = Tokens::of(file.clone()).expect("no file is no token");
+    fn token_is_valid_from_creation_to_revocation_and_never_stored() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let file = file(&dir);
+        let tokens = TokenStore::open(file.clone()).expect("a missing file has no tokens");
         let token = file
             .create("shop", Right::Write, patterns(&["carts", "o-*"]), None, "")
             .expect("created");
         assert!(!fs::read_to_string(file.path()).expect("a file").contains(&token));
 
-        look_now(&tokens);
-        let grant = tokens.find(&token).expect("it is let in");
+        reload_now(&tokens);
+        let grant = tokens.find(&token).expect("the token is valid");
         assert!(grant.allows(Right::Write, "carts") && grant.allows(Right::Read, "o-1"));
         assert!(!grant.allows(Right::Read, "other") && !grant.allows(Right::Manage, "carts"));
         assert!(tokens.find(&token[..token.len() - 1]).is_none());
         assert!(tokens.find("").is_none());
 
-        let again = file.create("shop", Right::Read, patterns(&["*"]), None, "");
-        assert!(matches!(again, Err(TokensError::Taken(_))));
-        file.revoke("shop").expect("it was there");
+        let duplicate = file.create("shop", Right::Read, patterns(&["*"]), None, "");
+        assert!(matches!(duplicate, Err(TokensError::NameInUse(_))));
+        file.revoke("shop").expect("the token exists");
         assert!(tokens.find(&token).is_none() && tokens.find_again(&grant).is_none());
         assert!(matches!(file.revoke("shop"), Err(TokensError::Unknown(_))));
     }
 
-    /// A link opens nothing itself, and gives a token once.
     #[test]
-    fn a_link_is_good_once() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = file(&folder);
-        let link = file.link().expect("made");
-        let tokens = Tokens::of(file.clone()).expect("a file");
+    fn login_link_is_single_use_and_not_a_token() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let file = file(&dir);
+        let link = file.link().expect("created");
+        let tokens = TokenStore::open(file.clone()).expect("a file");
         assert!(tokens.find(&link).is_none());
-        let token = tokens.enter(&link).expect("it is good");
-        assert!(tokens.find(&token).expect("let in").allows(Right::Write, "carts"));
-        assert!(tokens.enter(&link).is_none() && tokens.enter("").is_none());
-        assert!(tokens.enter(&token).is_none(), "a token is no link");
+        let token = tokens.redeem_link(&link).expect("the link is valid");
+        assert!(tokens.find(&token).expect("the token is valid").allows(Right::Write, "carts"));
+        assert!(tokens.redeem_link(&link).is_none() && tokens.redeem_link("").is_none());
+        assert!(tokens.redeem_link(&token).is_none(), "a token must not work as a link");
     }
 
-    /// A token that is over opens nothing, and its name is free again.
     #[test]
-    fn a_token_ends() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = file(&folder);
+    fn expired_token_is_rejected_and_its_name_is_reusable() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let file = file(&dir);
         let past = SystemTime::now() - Duration::from_secs(1);
         let token =
             file.create("a", Right::Read, patterns(&["*"]), Some(past), "").expect("created");
-        let tokens = Tokens::of(file.clone()).expect("a file");
+        let tokens = TokenStore::open(file.clone()).expect("a file");
         assert!(tokens.find(&token).is_none());
         file.create("a", Right::Read, patterns(&["*"]), None, "").expect("the name is free");
         assert_eq!(file.load().expect("a file").len(), 1);
     }
 
-    /// Whoever opens the file to others, or breaks it, closes the door: it may have been changed to take a token away.
+    /// The gateway fails closed, because the file may have been changed to revoke a token.
     #[test]
-    fn a_file_that_cannot_be_trusted_lets_nobody_in() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = file(&folder);
+    fn malformed_or_world_readable_file_rejects_all_tokens() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let file = file(&dir);
         let token = file.create("a", Right::Read, patterns(&["*"]), None, "").expect("created");
-        let tokens = Tokens::of(file.clone()).expect("a file");
+        let tokens = TokenStore::open(file.clone()).expect("a file");
         assert!(tokens.find(&token).is_some());
 
         files::write(file.path(), "token = 1", files::SECRET).expect("writable");
-        look_now(&tokens);
+        reload_now(&tokens);
         assert!(tokens.find(&token).is_none());
         assert!(matches!(file.load(), Err(TokensError::Malformed { .. })));
 
         files::write(file.path(), "", files::PUBLIC).expect("writable");
-        assert!(matches!(Tokens::of(file), Err(TokensError::Open { mode: 0o644, .. })));
+        assert!(matches!(
+            TokenStore::open(file),
+            Err(TokensError::InsecurePermissions { mode: 0o644, .. })
+        ));
     }
 }

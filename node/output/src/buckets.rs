@@ -1,62 +1,64 @@
-//! What buckets there are: `atoll.buckets/v1`.
+//! The bucket list document, `atoll.buckets/v1`.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use atoll_client::{
     BucketId,
-    bucket::{Definition, Entry, Properties, Property, Registry},
+    bucket::{BucketProperty, Definition, Properties, Registry, RegistryEntry},
 };
 use serde::Serialize;
 
 use crate::object;
 
-/// A bucket in JSON.
+/// The JSON representation of a bucket.
 #[derive(Serialize)]
-pub struct Document {
-    /// Its name.
+pub struct BucketDocument {
+    /// The bucket name.
     pub name: String,
-    /// Its id.
+    /// The bucket ID.
     pub id: String,
-    /// What to write for it.
-    pub reach: String,
-    /// The kind of its values.
+    /// The name that selects this bucket in requests: `NAME`, or `NAME@ID` if `NAME` does not
+    /// resolve to it.
+    pub qualified_name: String,
+    /// The data type of the bucket's values.
     pub kind: String,
-    /// Copies of each key.
+    /// The replication factor.
     pub n: u8,
-    /// How often there was one of that name before.
+    /// The number of earlier buckets with the same name.
     pub generation: u32,
-    /// Whether it was dropped.
+    /// True if the bucket has been dropped.
     pub dropped: bool,
-    /// Others with the same name.
+    /// True if another active bucket has the same name.
     pub conflict: bool,
-    /// How often its properties were changed.
+    /// The number of times that the properties have been changed.
     pub version: u64,
-    /// What requests find there, in the words in which it is asked for.
+    /// The bucket's request defaults and limits, in command-line syntax.
     pub properties: BTreeMap<&'static str, String>,
 }
 
-/// One bucket of those that a node knows.
-pub fn document(registry: &Registry, id: BucketId, entry: &Entry) -> Document {
+/// Builds the document for one entry of the bucket registry.
+pub fn document(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> BucketDocument {
     let Definition { name, kind, n, generation, properties } = &entry.definition;
-    let living = registry.living(name.as_str());
-    let has_name = living.first().is_some_and(|(first, _)| *first == id);
-    let reach = if has_name { name.to_string() } else { format!("{name}@{}", short(id)) };
-    Document {
+    let active = registry.live_entries(name.as_str());
+    let owns_name = active.first().is_some_and(|(first, _)| *first == id);
+    let qualified_name =
+        if owns_name { name.to_string() } else { format!("{name}@{}", short_id(id)) };
+    BucketDocument {
         name: name.to_string(),
         id: id.to_string(),
-        reach,
+        qualified_name,
         kind: kind.to_string(),
         n: *n,
         generation: *generation,
         dropped: entry.dropped,
-        conflict: !entry.dropped && living.len() > 1,
+        conflict: !entry.dropped && active.len() > 1,
         version: entry.version.number,
-        properties: said(properties),
+        properties: property_map(properties),
     }
 }
 
-/// What a bucket says, by name, in the words in which it is asked for.
-fn said(properties: &Properties) -> BTreeMap<&'static str, String> {
+/// Returns the properties that are set, by name, in command-line syntax.
+fn property_map(properties: &Properties) -> BTreeMap<&'static str, String> {
     let Properties {
         r,
         w,
@@ -72,36 +74,41 @@ fn said(properties: &Properties) -> BTreeMap<&'static str, String> {
     } = properties;
     let duration = |ms: u64| humantime::format_duration(Duration::from_millis(ms)).to_string();
     let all = [
-        (Property::R, r.map(|level| level.to_string())),
-        (Property::W, w.map(|level| level.to_string())),
-        (Property::Pr, pr.map(|level| level.to_string())),
-        (Property::Pw, pw.map(|level| level.to_string())),
-        (Property::Dw, dw.map(|level| level.to_string())),
-        (Property::Sloppy, sloppy.map(|sloppy| sloppy.to_string())),
-        (Property::Repair, repair.map(|repair| repair.word().to_owned())),
-        (Property::Timeout, timeout_ms.map(|ms| duration(ms.into()))),
-        (Property::Ttl, ttl_ms.map(duration)),
-        (Property::ValueBytesMax, value_bytes_max.map(|bytes| bytes.to_string())),
-        (Property::ElementsMax, elements_max.map(|elements| elements.to_string())),
+        (BucketProperty::R, r.map(|level| level.to_string())),
+        (BucketProperty::W, w.map(|level| level.to_string())),
+        (BucketProperty::Pr, pr.map(|level| level.to_string())),
+        (BucketProperty::Pw, pw.map(|level| level.to_string())),
+        (BucketProperty::Dw, dw.map(|level| level.to_string())),
+        (BucketProperty::Sloppy, sloppy.map(|sloppy| sloppy.to_string())),
+        (BucketProperty::Repair, repair.map(|repair| repair.as_str().to_owned())),
+        (BucketProperty::Timeout, timeout_ms.map(|ms| duration(ms.into()))),
+        (BucketProperty::Ttl, ttl_ms.map(duration)),
+        (BucketProperty::ValueBytesMax, value_bytes_max.map(|bytes| bytes.to_string())),
+        (BucketProperty::ElementsMax, elements_max.map(|elements| elements.to_string())),
     ];
-    all.into_iter().filter_map(|(name, value)| Some((name.word(), value?))).collect()
+    all.into_iter().filter_map(|(name, value)| Some((name.as_str(), value?))).collect()
 }
 
-/// Enough of an id to name it.
-pub fn short(id: BucketId) -> String {
+/// Returns the 8-character prefix that identifies a bucket ID.
+pub fn short_id(id: BucketId) -> String {
     id.to_string()[..8].to_owned()
 }
 
-/// The document of all buckets that are wanted, by name.
-pub fn list(buckets: &[Document]) -> impl Serialize {
+/// Builds the `atoll.buckets/v1` document.
+pub fn list(buckets: &[BucketDocument]) -> impl Serialize {
     object! { schema: "atoll.buckets/v1", buckets }
 }
 
-/// Those of them that are wanted, by name.
-pub fn documents(registry: &Registry, wanted: impl Fn(&Entry) -> bool) -> Vec<Document> {
-    let shown = registry.entries().filter(|(_, entry)| wanted(entry));
-    let mut buckets: Vec<Document> =
-        shown.map(|(id, entry)| document(registry, id, entry)).collect();
-    buckets.sort_by(|a, b| (&a.name, a.dropped, &a.reach).cmp(&(&b.name, b.dropped, &b.reach)));
+/// Returns the documents of the buckets that match `predicate`, sorted by name.
+pub fn documents(
+    registry: &Registry,
+    predicate: impl Fn(&RegistryEntry) -> bool,
+) -> Vec<BucketDocument> {
+    let selected = registry.entries().filter(|(_, entry)| predicate(entry));
+    let mut buckets: Vec<BucketDocument> =
+        selected.map(|(id, entry)| document(registry, id, entry)).collect();
+    buckets.sort_by(|a, b| {
+        (&a.name, a.dropped, &a.qualified_name).cmp(&(&b.name, b.dropped, &b.qualified_name))
+    });
     buckets
 }

@@ -1,17 +1,18 @@
-//! What would happen to a request: `atoll.explain/v1`.
+//! The routing and fault tolerance of a request: `atoll.explain/v1`.
 
 use atoll_client::{
-    Expected, Explained, Explanation, Health, Level, Loss, Measured, NodeId, Options, QuorumRequest,
+    ConsistencyLevel, ExplainReply, Explanation, LatencyEstimate, LatencySummary, LossTolerance,
+    NodeId, Options, QuorumRequest, ReplicaHealth,
 };
 use serde::Serialize;
 
-use crate::{name::Name, object};
+use crate::{name::ByteName, object};
 
-/// The document.
-pub fn document(key: &Name, explanation: &Explanation, is_strong: bool) -> impl Serialize {
-    let known = &explanation.known;
-    let (quorum, tolerance) = (&known.quorum, known.tolerance());
-    let [consistency, why] = consistency(known, is_strong);
+/// Builds the `atoll.explain/v1` document.
+pub fn document(key: &ByteName, explanation: &Explanation, is_strong: bool) -> impl Serialize {
+    let details = &explanation.details;
+    let (quorum, tolerance) = (&details.quorum, details.tolerance());
+    let [consistency, reason] = consistency(details, is_strong);
     let time = |p50_micros, p99_micros, samples: u32| {
         object! {
             p50_ms: ms(p50_micros),
@@ -20,17 +21,17 @@ pub fn document(key: &Name, explanation: &Explanation, is_strong: bool) -> impl 
         }
     };
     // null: not measured yet
-    let measured = |it: Measured| time(it.p50_micros, it.p99_micros, it.samples);
-    let expected = |it: Expected| time(it.p50_micros, it.p99_micros, it.samples);
-    let replicas = known.places.iter().map(|replica| {
+    let measured = |it: LatencySummary| time(it.p50_micros, it.p99_micros, it.samples);
+    let expected = |it: LatencyEstimate| time(it.p50_micros, it.p99_micros, it.samples);
+    let replicas = details.replicas.iter().map(|replica| {
         object! {
             node: NodeId(replica.node).to_string(),
             zone: &replica.zone,
-            role: role(known, replica.node),
-            state: replica.health.word(),
+            role: role(details, replica.node),
+            state: replica.health.as_str(),
             ?reason: match &replica.health {
-                Health::Down(why) => Some(why),
-                Health::Up | Health::Unknown | Health::Silent | Health::InDoubt => None,
+                ReplicaHealth::Down(reason) => Some(reason),
+                ReplicaHealth::Up | ReplicaHealth::Unknown | ReplicaHealth::Silent | ReplicaHealth::Recovering => None,
             },
             ?ping_ms: (replica.round_trip_micros > 0).then(|| ms(replica.round_trip_micros)),
             fetch: replica.fetch.map(measured),
@@ -38,16 +39,16 @@ pub fn document(key: &Name, explanation: &Explanation, is_strong: bool) -> impl 
             fsynced: replica.durable.map(measured),
         }
     });
-    let said = sentences(known, is_strong).into_iter();
-    let said = said.map(|[what, says]| object! { what: what, says: says });
+    let summary = summary_lines(details, is_strong).into_iter();
+    let summary = summary.map(|[label, text]| object! { label: label, text: text });
     object! {
         schema: "atoll.explain/v1",
         key,
-        node: NodeId(known.node).to_string(),
+        node: NodeId(details.node).to_string(),
         epoch: explanation.epoch.0,
-        token: format!("{:016x}", known.token),
-        partition: known.partition,
-        changed_in: known.changed_in,
+        token: format!("{:016x}", details.token),
+        partition: details.partition,
+        changed_in: details.changed_in,
         settings: object! {
             n: quorum.n(),
             r: quorum.r(),
@@ -58,38 +59,38 @@ pub fn document(key: &Name, explanation: &Explanation, is_strong: bool) -> impl 
             sloppy: quorum.sloppy(),
         },
         consistency: consistency,
-        why: why,
-        // null: it cannot be met even now
+        consistency_reason: reason,
+        // null: the quorum cannot be met at present
         may_fail: object! {
             read: tolerance.read,
             write: tolerance.write,
             without_loss: tolerance.loss.running,
-            without_loss_and_power: tolerance.loss.without_power,
+            without_loss_and_power: tolerance.loss.after_power_loss,
         },
         expected: object! {
-            read: known.expected_read().map(expected),
-            write: known.expected_write().map(expected),
+            read: details.expected_read().map(expected),
+            write: details.expected_write().map(expected),
         },
         replicas: replicas.collect::<Vec<_>>(),
-        // what follows from all that, for people: the words may change
-        sentences: said.collect::<Vec<_>>(),
-        took_ms: explanation.took.as_secs_f64() * 1000.0,
+        // human-readable summary; the wording may change
+        summary: summary.collect::<Vec<_>>(),
+        took_ms: explanation.latency.as_secs_f64() * 1000.0,
     }
 }
 
-/// What a read sees, in a word, and why.
-pub fn consistency(known: &Explained, is_strong: bool) -> [String; 2] {
+/// Returns the name of the consistency level and an explanation of it.
+pub fn consistency(details: &ExplainReply, is_strong: bool) -> [String; 2] {
     if is_strong {
-        let why = "a majority of the owners agrees on each change, and a majority answers each read: as if there were one copy";
-        return ["linearizable".into(), why.into()];
+        let reason = "every write and every read is confirmed by a majority of the owners";
+        return ["linearizable".into(), reason.into()];
     }
-    let consistency = known.consistency();
-    [consistency.word().into(), consistency.to_string()]
+    let consistency = details.consistency();
+    [consistency.as_str().into(), consistency.to_string()]
 }
 
-/// What follows from the facts, each with its name.
-pub fn sentences(known: &Explained, is_strong: bool) -> Vec<[String; 2]> {
-    let (quorum, tolerance) = (&known.quorum, known.tolerance());
+/// Returns the human-readable summary as pairs of label and text.
+pub fn summary_lines(details: &ExplainReply, is_strong: bool) -> Vec<[String; 2]> {
+    let (quorum, tolerance) = (&details.quorum, details.tolerance());
     let mode = match quorum.sloppy() {
         true => format!("sloppy, pr {}, pw {}", quorum.pr(), quorum.pw()),
         false => "strict, owners only".into(),
@@ -97,86 +98,92 @@ pub fn sentences(known: &Explained, is_strong: bool) -> Vec<[String; 2]> {
     let settings = format!(
         "n {} of {}, r {}, w {}, dw {}, {mode}",
         quorum.n(),
-        known.bucket_n,
+        details.bucket_n,
         quorum.r(),
         quorum.w(),
         quorum.dw()
     );
-    let moving = known.joining.as_ref().map(|_| {
-        "the partition is moving: each quorum is needed among its old owners and among its new ones"
-    });
+    let moving = details.joining.as_ref().map(
+        |_| "the partition is moving: a quorum is required of both the old and the new owners",
+    );
     let reads = match (tolerance.read, quorum.sloppy()) {
-        (Some(count), false) => format!("{} may fail", any(count)),
+        (Some(count), false) => format!("{} may fail", describe_node_count(count)),
         (Some(count), true) => {
-            format!("{} may fail; more, for keys of which fallbacks hold hints", any(count))
+            format!(
+                "{} may fail; more for keys that have hints on fallbacks",
+                describe_node_count(count)
+            )
         }
-        (None, false) => "too few owners are there now".into(),
+        (None, false) => "unavailable: too few owners are up".into(),
         (None, true) => {
-            "too few owners are there now; answered only for keys of which fallbacks hold hints"
-                .into()
+            "too few owners are up; only keys that have hints on fallbacks can be read".into()
         }
     };
     let writes = match tolerance.write {
-        Some(count) => format!("{} may fail", any(count)),
-        None => "too few nodes are there now".into(),
+        Some(count) => format!("{} may fail", describe_node_count(count)),
+        None => "unavailable: too few nodes are up".into(),
     };
-    let time = |expected: Option<Expected>, needed: u8| match expected {
-        Some(Expected { p50_micros, p99_micros, samples }) => format!(
-            "{:.1} ms, 1 of 100 takes {:.1} ms (as {} sees it, {samples} answers)",
+    let time = |expected: Option<LatencyEstimate>, needed: u8| match expected {
+        Some(LatencyEstimate { p50_micros, p99_micros, samples }) => format!(
+            "p50 {:.1} ms, p99 {:.1} ms (measured by {}, {samples} samples)",
             ms(p50_micros),
             ms(p99_micros),
-            NodeId(known.node)
+            NodeId(details.node)
         ),
         None => format!(
-            "not measured yet: {} needed, and {} has had answers of fewer that are up",
-            if needed == 1 { "an owner is".into() } else { format!("{needed} owners are") },
-            NodeId(known.node)
+            "not measured yet: {} required, but {} has samples from fewer live owners",
+            if needed == 1 { "1 owner is".into() } else { format!("{needed} owners are") },
+            NodeId(details.node)
         ),
     };
     let settings = match is_strong {
-        true => format!("strong, {} of {} owners", quorum.w(), known.bucket_n),
+        true => format!("strong, {} of {} owners", quorum.w(), details.bucket_n),
         false => settings,
     };
     let mut all = vec![["settings".into(), settings]];
-    all.extend(moving.map(|says| ["moving".into(), says.into()]));
+    all.extend(moving.map(|text| ["moving".into(), text.into()]));
     all.extend([
-        consistency(known, is_strong),
+        consistency(details, is_strong),
         ["reads".into(), reads],
         ["writes".into(), writes],
-        ["kept".into(), kept(tolerance.loss)],
-        ["a read takes".into(), time(known.expected_read(), quorum.r())],
-        ["a write takes".into(), time(known.expected_write(), quorum.w())],
+        ["durability".into(), describe_durability(tolerance.loss)],
+        ["read latency".into(), time(details.expected_read(), quorum.r())],
+        ["write latency".into(), time(details.expected_write(), quorum.w())],
     ]);
     all
 }
 
-/// What an acknowledged write survives.
-fn kept(loss: Loss) -> String {
+/// Describes the failures that an acknowledged write survives.
+fn describe_durability(loss: LossTolerance) -> String {
     let lost = |count| match count {
         0 => "no node".to_owned(),
         1 => "any 1 node".to_owned(),
         count => format!("any {count} nodes"),
     };
     let running = lost(loss.running);
-    if (loss.running, loss.without_power) == (0, Some(0)) {
-        return "an acknowledged write may be on one disk only: if that is lost, so is the write; a power failure does no harm"
+    if (loss.running, loss.after_power_loss) == (0, Some(0)) {
+        return "an acknowledged write may be on only one disk: it survives a power failure, \
+                 but not the loss of that disk"
             .into();
     }
-    match loss.without_power {
+    match loss.after_power_loss {
         Some(same) if same == loss.running => format!(
-            "{running} may be lost for good, disk and all, without the loss of an acknowledged write, even if all others lose power"
+            "acknowledged writes survive the permanent loss of {running}, even if all other \
+                 nodes lose power"
         ),
         Some(fewer) => format!(
-            "{running} may be lost for good, disk and all, without the loss of an acknowledged write; {} if all others lose power",
+            "acknowledged writes survive the permanent loss of {running}, or of {} if all \
+                 other nodes lose power",
             lost(fewer)
         ),
         None => format!(
-            "{running} may be lost for good while the others run; a power failure everywhere loses what was just acknowledged (dw 0)"
+            "acknowledged writes survive the permanent loss of {running} while the others \
+                 stay up; a cluster-wide power failure loses recent writes (dw 0)"
         ),
     }
 }
 
-fn any(count: u8) -> String {
+fn describe_node_count(count: u8) -> String {
     match count {
         0 => "no further node".into(),
         1 => "any 1 node".into(),
@@ -184,33 +191,35 @@ fn any(count: u8) -> String {
     }
 }
 
-/// What a node is for the key: `owner 2`, `owner 3, leaves`, `joins as owner 3`, `fallback 1`.
-pub fn role(known: &Explained, node: u32) -> String {
-    let at = |nodes: &[u32]| nodes.iter().position(|other| *other == node).map(|index| index + 1);
-    let joins = known.joining.as_deref().map(at);
-    match (at(&known.owners), joins, at(&known.fallbacks)) {
-        (Some(number), Some(None), _) => format!("owner {number}, leaves"),
+/// Returns the node's role for the key: `owner 2`, `owner 3, leaving`, `joining as owner 3` or
+/// `fallback 1`.
+pub fn role(details: &ExplainReply, node: u32) -> String {
+    let position_in =
+        |nodes: &[u32]| nodes.iter().position(|other| *other == node).map(|index| index + 1);
+    let joins = details.joining.as_deref().map(position_in);
+    match (position_in(&details.owners), joins, position_in(&details.fallbacks)) {
+        (Some(number), Some(None), _) => format!("owner {number}, leaving"),
         (Some(number), _, _) => format!("owner {number}"),
-        (None, Some(Some(number)), _) => format!("joins as owner {number}"),
+        (None, Some(Some(number)), _) => format!("joining as owner {number}"),
         (None, _, Some(number)) => format!("fallback {number}"),
         (None, _, None) => "none".into(),
     }
 }
 
-/// Milliseconds.
+/// Converts microseconds to milliseconds.
 pub fn ms(micros: u32) -> f64 {
     f64::from(micros) / 1000.0
 }
 
-/// Chooses what a strong bucket has: there a majority of the owners answers each request.
+/// Sets the quorum that strong buckets always use: a majority of the owners.
 ///
 /// # Errors
-/// Something else was chosen.
-pub fn for_a_strong_key(options: &mut Options) -> Result<(), &'static str> {
+/// Fails if `options` already specifies a quorum.
+pub fn apply_strong_quorum(options: &mut Options) -> Result<(), &'static str> {
     if options.quorum != QuorumRequest::default() {
-        return Err("the bucket is strong: there are no levels to choose");
+        return Err("quorum options cannot be used with a strong bucket");
     }
-    let majority = Some(Level::Quorum);
+    let majority = Some(ConsistencyLevel::Quorum);
     options.quorum =
         QuorumRequest { r: majority, w: majority, sloppy: Some(false), ..QuorumRequest::default() };
     Ok(())
@@ -218,70 +227,81 @@ pub fn for_a_strong_key(options: &mut Options) -> Result<(), &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use atoll_client::Replica;
+    use atoll_client::ReplicaInfo;
     use atoll_ring::Quorum;
 
     use super::*;
 
-    fn known(settings: &QuorumRequest, joining: Option<Vec<u32>>) -> Explained {
-        let place = |node| Replica {
+    fn example_details(settings: &QuorumRequest, joining: Option<Vec<u32>>) -> ExplainReply {
+        let replica = |node| ReplicaInfo {
             node,
             zone: "z".into(),
-            health: if node == 3 { Health::Down("killed".into()) } else { Health::Up },
+            health: if node == 3 {
+                ReplicaHealth::Down("killed".into())
+            } else {
+                ReplicaHealth::Up
+            },
             round_trip_micros: 300,
-            fetch: (node < 3).then_some(Measured { p50_micros: 400, p99_micros: 1600, samples: 9 }),
+            fetch: (node < 3).then_some(LatencySummary {
+                p50_micros: 400,
+                p99_micros: 1600,
+                samples: 9,
+            }),
             written: None,
             durable: None,
         };
-        Explained {
+        ExplainReply {
             node: 1,
             token: 1,
             partition: 2,
             changed_in: 3,
-            quorum: Quorum::new(settings, 3).expect("a quorum"),
+            quorum: Quorum::new(settings, 3).expect("valid quorum"),
             bucket_n: 3,
             owners: vec![1, 2, 3],
             joining,
             fallbacks: vec![5],
-            places: [1, 2, 3, 4, 5].map(place).to_vec(),
+            replicas: [1, 2, 3, 4, 5].map(replica).to_vec(),
         }
     }
 
-    fn says(known: &Explained) -> Vec<(String, String)> {
-        sentences(known, false).into_iter().map(|[what, says]| (what, says)).collect()
+    fn summary_pairs(details: &ExplainReply) -> Vec<(String, String)> {
+        summary_lines(details, false).into_iter().map(|[label, text]| (label, text)).collect()
     }
 
-    /// Each sentence with a node down and the defaults: sloppy, so eventual, and the reads may miss one node less.
+    /// The default quorum is sloppy, so consistency is eventual. One owner is down.
     #[test]
-    fn sentences_of_the_defaults() {
-        let said = says(&known(&QuorumRequest::default(), None));
-        let said: Vec<(&str, &str)> =
-            said.iter().map(|(what, says)| (what.as_str(), says.as_str())).collect();
-        assert_eq!(said[0], ("settings", "n 3 of 3, r 2, w 2, dw 2, sloppy, pr 0, pw 0"));
-        assert!(said[1].0 == "eventual" && said[1].1.contains("--strict"));
-        let reads = "no further node may fail; more, for keys of which fallbacks hold hints";
-        assert_eq!(said[2], ("reads", reads));
-        assert_eq!(said[3], ("writes", "any 1 node may fail"));
-        assert!(said[4].1.starts_with("any 1 node may be lost for good"));
-        assert_eq!(
-            said[5],
-            ("a read takes", "0.4 ms, 1 of 100 takes 1.6 ms (as n1 sees it, 18 answers)")
+    fn summary_describes_default_quorum_with_one_owner_down() {
+        let summary = summary_pairs(&example_details(&QuorumRequest::default(), None));
+        let summary: Vec<(&str, &str)> =
+            summary.iter().map(|(label, text)| (label.as_str(), text.as_str())).collect();
+        assert_eq!(summary[0], ("settings", "n 3 of 3, r 2, w 2, dw 2, sloppy, pr 0, pw 0"));
+        assert!(summary[1].0 == "eventual" && summary[1].1.contains("--strict"));
+        let reads = "no further node may fail; more for keys that have hints on fallbacks";
+        assert_eq!(summary[2], ("reads", reads));
+        assert_eq!(summary[3], ("writes", "any 1 node may fail"));
+        assert!(
+            summary[4]
+                .1
+                .starts_with("acknowledged writes survive the permanent loss of any 1 node")
         );
-        assert!(said[6].1.starts_with("not measured yet"));
+        assert_eq!(
+            summary[5],
+            ("read latency", "p50 0.4 ms, p99 1.6 ms (measured by n1, 18 samples)")
+        );
+        assert!(summary[6].1.starts_with("not measured yet"));
     }
 
-    /// While a partition moves that is said first, and each node's part in it.
     #[test]
-    fn sentences_of_a_move() {
+    fn summary_reports_moving_partition_and_node_roles() {
         let strict = QuorumRequest { sloppy: Some(false), ..QuorumRequest::default() };
-        let known = known(&strict, Some(vec![1, 2, 4]));
-        let said = says(&known);
-        assert_eq!(said[1].0, "moving");
-        assert_eq!(said[2].0, "strict");
-        let roles: Vec<String> = [1, 2, 3, 4, 5].map(|node| role(&known, node)).to_vec();
+        let details = example_details(&strict, Some(vec![1, 2, 4]));
+        let summary = summary_pairs(&details);
+        assert_eq!(summary[1].0, "moving");
+        assert_eq!(summary[2].0, "strict");
+        let roles: Vec<String> = [1, 2, 3, 4, 5].map(|node| role(&details, node)).to_vec();
         assert_eq!(
             roles,
-            ["owner 1", "owner 2", "owner 3, leaves", "joins as owner 3", "fallback 1"]
+            ["owner 1", "owner 2", "owner 3, leaving", "joining as owner 3", "fallback 1"]
         );
     }
 }

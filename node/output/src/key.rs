@@ -1,98 +1,103 @@
-//! What was read, stored or listed: a document for each request about keys.
+//! Documents for key requests: reads, writes, watches, transactions and listings.
 
-use atoll_client::{Agreement, KeysPage, ReadReply, Reading, WriteReply};
+use atoll_client::{ConsensusResult, KeysPage, ReadReply, ReadValue, WriteReply};
 use bytes::Bytes;
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::{choices::context_text, name::Name, object, reading, receipt};
+use crate::{name::ByteName, object, options::context_text, reading, receipt};
 
-/// What a read has found: `atoll.get/v1`, and those of commands for one kind.
-pub fn read(schema: &'static str, key: &Name, read: &ReadReply) -> impl Serialize {
+/// Builds the document for a read: `atoll.get/v1`, or the schema of a type-specific command.
+pub fn read(schema: &'static str, key: &ByteName, read: &ReadReply) -> impl Serialize {
     read_with(schema, key, read, reading::document(&read.reading))
 }
 
-/// The same with these fields for the value.
+/// Builds the document for a read, using the given fields for the value.
 pub fn read_with(
     schema: &'static str,
-    key: &Name,
+    key: &ByteName,
     read: &ReadReply,
     found: Map<String, Value>,
 ) -> impl Serialize {
     object! {
         schema,
         key,
-        kind: read.reading.kind().word(),
+        kind: read.reading.kind().as_str(),
         ..found,
         context: read.context.as_ref().map(context_text),
-        receipt: receipt::of_read(&read.receipt),
+        receipt: receipt::for_read(&read.receipt),
     }
 }
 
-/// What a change has done: `atoll.put/v1`, `atoll.del/v1` and so on. Of a strong key its new revision, and the sum.
-pub fn written(schema: &'static str, key: &Name, written: &WriteReply) -> impl Serialize + use<> {
-    let agreed = written.receipt.agreed.as_ref();
-    let is_merged = agreed.is_none();
+/// Builds the document for a write (`atoll.put/v1`, `atoll.del/v1` and others). For a strong key it
+/// includes the new revision and the sum.
+pub fn written(
+    schema: &'static str,
+    key: &ByteName,
+    written: &WriteReply,
+) -> impl Serialize + use<> {
+    let agreement = written.receipt.consensus.as_ref();
+    let is_merged = agreement.is_none();
     let after = written.after.as_ref().map(|after| {
         let found = reading::document(&after.reading);
-        object! { kind: after.reading.kind().word(), ..found, added: after.added, removed: after.removed }
+        object! { kind: after.reading.kind().as_str(), ..found, added: after.added, removed: after.removed }
     });
     object! {
         schema,
         key: key.clone(),
-        ?revision: agreed.map(|agreed| agreed.revision),
-        ?before: agreed.and_then(|agreed| agreed.before),
-        ?sum: agreed.and_then(|agreed| agreed.sum),
+        ?revision: agreement.map(|agreement| agreement.revision),
+        ?before: agreement.and_then(|agreement| agreement.previous_revision),
+        ?sum: agreement.and_then(|agreement| agreement.sum),
         ?dot: is_merged.then(|| written.dot.to_string()),
         ?context: is_merged.then(|| context_text(&written.context)),
         ?after: after,
-        receipt: receipt::of_write(&written.receipt),
+        receipt: receipt::for_write(&written.receipt),
     }
 }
 
-/// A state of a strong key that is followed: `atoll.watch/v1`.
-pub fn watched(key: &Name, read: &ReadReply) -> impl Serialize {
+/// Builds the `atoll.watch/v1` document for one revision of a watched strong key.
+pub fn watch_event(key: &ByteName, read: &ReadReply) -> impl Serialize {
     let fields = reading::document(&read.reading);
-    let before = read.receipt.agreed.as_ref().and_then(|agreed| agreed.before);
+    let before = read.receipt.consensus.as_ref().and_then(|agreement| agreement.previous_revision);
     object! {
         schema: "atoll.watch/v1",
         key,
         ..fields,
         after: before.unwrap_or(0),
-        deleted: matches!(read.reading, Reading::Strong { value: None, .. }),
+        deleted: matches!(read.reading, ReadValue::Strong { value: None, .. }),
     }
 }
 
-/// What became of the keys of a transaction: `atoll.tx/v1`.
-pub fn transacted<'a>(
-    keys: impl Iterator<Item = (&'a Name, &'a Option<Agreement>)>,
+/// Builds the `atoll.tx/v1` document with the outcome for each key of a transaction.
+pub fn transaction_result<'a>(
+    keys: impl Iterator<Item = (&'a ByteName, &'a Option<ConsensusResult>)>,
 ) -> impl Serialize {
-    let documents = keys.map(|(key, agreed)| {
-        let agreed = agreed.as_ref();
+    let documents = keys.map(|(key, agreement)| {
+        let agreement = agreement.as_ref();
         object! {
             key,
-            ?revision: agreed.map(|agreed| agreed.revision),
-            ?sum: agreed.and_then(|agreed| agreed.sum),
+            ?revision: agreement.map(|agreement| agreement.revision),
+            ?sum: agreement.and_then(|agreement| agreement.sum),
         }
     });
     object! { schema: "atoll.tx/v1", keys: documents.collect::<Vec<_>>() }
 }
 
-/// A key in a listing.
-pub fn listed(key: &Bytes) -> impl Serialize + use<> {
+/// Builds the entry for one key in a listing.
+pub fn list_entry(key: &Bytes) -> impl Serialize + use<> {
     object! {
-        // as every command takes it
-        name: Name::from(key),
+        // in the syntax that commands accept
+        name: ByteName::from(key),
         ?text: std::str::from_utf8(key).ok().map(str::to_owned),
         base64: BASE64.encode(key),
     }
 }
 
-/// Keys of a bucket, of one page or several: `atoll.keys/v1`. The last page says how far the listing is.
+/// Builds the `atoll.keys/v1` document for one or more pages. The progress comes from `last`.
 pub fn list(
     bucket: &str,
-    prefix: &Name,
+    prefix: &ByteName,
     keys: &[Bytes],
     scanned: u64,
     last: &KeysPage,
@@ -101,8 +106,8 @@ pub fn list(
         schema: "atoll.keys/v1",
         bucket,
         prefix,
-        keys: keys.iter().map(listed).collect::<Vec<_>>(),
-        // where the next page begins; null = this was the last
+        keys: keys.iter().map(list_entry).collect::<Vec<_>>(),
+        // token of the next page; null on the last page
         next: last.next.as_ref().map(page_text),
         scanned,
         partitions_done: last.partitions_done,
@@ -110,16 +115,18 @@ pub fn list(
     }
 }
 
-/// Where a listing goes on, as text.
+/// Encodes a page token as base64url.
 pub fn page_text(page: &Bytes) -> String {
     BASE64URL_NOPAD.encode(page)
 }
 
-/// The page that such a text stands for.
+/// Decodes a page token.
 ///
 /// # Errors
-/// It is none.
+/// Fails if the text is not valid base64url.
 pub fn parse_page(text: &str) -> Result<Bytes, String> {
     let bytes = BASE64URL_NOPAD.decode(text.as_bytes());
-    bytes.map(Bytes::from).map_err(|_| "this is no page; leave it out to begin anew".into())
+    bytes
+        .map(Bytes::from)
+        .map_err(|_| "invalid page token; omit it to list from the beginning".into())
 }

@@ -1,80 +1,84 @@
-//! What moves from owner to owner: `atoll.ring-moves/v1`.
+//! Partition moves in progress: `atoll.ring-moves/v1`.
 
 use std::collections::BTreeMap;
 
 use atoll_client::{MoveReport, MovesReport, NodeId, View};
-use atoll_ring::{Owners, Partition};
+use atoll_ring::{Partition, PartitionOwners};
 use serde::Serialize;
 
 use crate::ring::frozen;
 
-/// The document.
+/// The `atoll.ring-moves/v1` document.
 #[derive(Clone, Debug, Serialize)]
-pub struct Moves {
+pub struct MovesDocument {
     schema: &'static str,
     cluster: String,
     /// The epoch of the view.
     pub epoch: u64,
-    /// Partitions that are under way.
-    pub moving: Vec<Moving>,
-    /// Partitions that wait for their turn.
+    /// Partitions that are being moved.
+    pub moving: Vec<MoveDocument>,
+    /// Partitions whose move has not started yet.
     pub waiting: Vec<u16>,
-    /// Rows that nodes hold of partitions they no longer own.
-    pub strays: u64,
-    /// Why the ring cannot be changed now.
+    /// The number of rows that nodes still store for partitions they no longer own.
+    pub orphans: u64,
+    /// The reason why topology changes are blocked, if they are.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub frozen: Option<String>,
-    /// Members that did not answer.
-    pub silent: Vec<String>,
+    /// Members that did not respond.
+    pub unreachable: Vec<String>,
 }
 
-/// A partition that is under way.
+/// The progress of one partition move.
 #[derive(Clone, Debug, Serialize)]
-pub struct Moving {
-    /// Which.
+pub struct MoveDocument {
+    /// The partition number.
     pub partition: u16,
-    /// Who owns it no longer when it is done.
+    /// The nodes that give up the partition.
     pub from: Vec<String>,
-    /// Who owns it then.
+    /// The nodes that receive the partition.
     pub to: Vec<String>,
     /// Keys copied so far.
     pub keys: u64,
-    /// About how many there are.
+    /// The estimated total number of keys.
     pub keys_estimated: u64,
     /// Bytes copied so far.
     pub bytes: u64,
-    /// Whether all is copied.
+    /// True if all data has been copied.
     pub copied: bool,
-    /// Who holds it up.
+    /// The nodes that the move is waiting for.
     pub waits_for: Vec<String>,
 }
 
-impl Moves {
-    /// What moves in this view, as its members have told.
-    pub fn of(view: &View, reports: &BTreeMap<NodeId, MovesReport>) -> Moves {
-        let mut told: BTreeMap<u16, Vec<MoveReport>> = BTreeMap::new();
+impl MovesDocument {
+    /// Combines the members' progress reports for the moves in `view`.
+    pub fn from_reports(view: &View, reports: &BTreeMap<NodeId, MovesReport>) -> MovesDocument {
+        let mut move_reports: BTreeMap<u16, Vec<MoveReport>> = BTreeMap::new();
         for report in reports.values() {
-            for one in report.read().unwrap_or_default() {
-                told.entry(one.partition).or_default().push(one);
+            for entry in report.decode_moves().unwrap_or_default() {
+                move_reports.entry(entry.partition).or_default().push(entry);
             }
         }
         let moving = view.moves().keys().map(|partition| {
-            let told = told.get(&partition.0).map_or(&[][..], Vec::as_slice);
+            let move_reports = move_reports.get(&partition.0).map_or(&[][..], Vec::as_slice);
             let session = view.last_changed(*partition).0;
-            Moving::of(view, *partition, told.iter().filter(|one| one.session == session))
+            MoveDocument::from_reports(
+                view,
+                *partition,
+                move_reports.iter().filter(|entry| entry.session == session),
+            )
         });
         let all: Vec<&MovesReport> = reports.values().collect();
         let waiting = view.wanted().keys().filter(|it| !view.moves().contains_key(it));
         let members = view.members().iter().map(|member| member.id);
-        Moves {
+        MovesDocument {
             schema: "atoll.ring-moves/v1",
             cluster: view.cluster().to_string(),
             epoch: view.epoch().0,
             moving: moving.collect(),
             waiting: waiting.map(|partition| partition.0).collect(),
-            strays: all.iter().map(|report| report.strays).sum(),
+            orphans: all.iter().map(|report| report.orphans).sum(),
             frozen: frozen(&all).map(str::to_owned),
-            silent: members
+            unreachable: members
                 .filter(|id| !reports.contains_key(id))
                 .map(|id| id.to_string())
                 .collect(),
@@ -82,37 +86,37 @@ impl Moves {
     }
 }
 
-impl Moving {
-    fn of<'a>(
+impl MoveDocument {
+    fn from_reports<'a>(
         view: &View,
         partition: Partition,
-        told: impl Iterator<Item = &'a MoveReport>,
-    ) -> Moving {
+        move_reports: impl Iterator<Item = &'a MoveReport>,
+    ) -> MoveDocument {
         let (old, new) = match view.owners(partition) {
-            Owners::One(owners) => (owners, owners),
-            Owners::Joint { old, new } => (old, new),
+            PartitionOwners::One(owners) => (owners, owners),
+            PartitionOwners::Joint { old, new } => (old, new),
         };
-        let without = |these: &[NodeId], those: &[NodeId]| -> Vec<String> {
-            these.iter().filter(|node| !those.contains(node)).map(NodeId::to_string).collect()
+        let difference = |nodes: &[NodeId], excluded: &[NodeId]| -> Vec<String> {
+            nodes.iter().filter(|node| !excluded.contains(node)).map(NodeId::to_string).collect()
         };
         let (mut keys, mut keys_estimated, mut bytes, mut waits_for) = (0, 0, 0, Vec::new());
         let (mut copies, mut copied) = (0, true);
-        for one in told {
-            waits_for.extend(one.waits_for.map(|node| NodeId(node).to_string()));
-            if one.joins {
+        for entry in move_reports {
+            waits_for.extend(entry.waits_for.map(|node| NodeId(node).to_string()));
+            if entry.is_joining {
                 copies += 1;
-                copied &= one.done;
-                keys += one.keys.0;
-                keys_estimated += one.keys.1;
-                bytes += one.bytes;
+                copied &= entry.done;
+                keys += entry.keys.0;
+                keys_estimated += entry.keys.1;
+                bytes += entry.bytes;
             }
         }
         waits_for.sort();
         waits_for.dedup();
-        Moving {
+        MoveDocument {
             partition: partition.0,
-            from: without(old, new),
-            to: without(new, old),
+            from: difference(old, new),
+            to: difference(new, old),
             keys,
             keys_estimated,
             bytes,

@@ -1,79 +1,82 @@
-//! Names as people and scripts read and type them: keys, elements of sets, fields of maps. Their bytes can be any.
+//! The text syntax of keys, set elements and map fields, which may contain arbitrary bytes.
 //!
 //! ```text
-//!   cart:7         the name of these bytes
-//!   %%tmp%0Aa      tmp, a line break, a: behind %% each %XX is the byte XX, and there is at least one of them
-//!   %%             the name without bytes
+//!   cart:7         plain form: exactly these bytes
+//!   %%tmp%0Aa      escaped form: tmp, newline, a (at least one %XX must follow the %%)
+//!   %%             the empty name
 //! ```
 //!
-//! A name is printed as it is if a line, a terminal and a shell's `read` leave it alone and a command takes it for a name;
-//! else in the second form. So whatever is printed can be typed back, and stands for the same bytes. The second form has only
-//! letters, digits and `%_./`, which no shell changes, and none of what separates names in our own arguments (`=`, `:`, `,`).
-//! Two percent signs begin no text that was URL-encoded.
+//! A name is printed in plain form if it passes unchanged through line-based tools, a terminal and
+//! the shell's `read`, and cannot be mistaken for an option. Otherwise it is printed in escaped
+//! form. Every printed name therefore parses back to the same bytes. The escaped form contains only
+//! letters, digits and `%_./`, so it needs no shell quoting and contains none of the argument
+//! separators `=`, `:` and `,`. URL-encoded text never starts with `%%`.
 
 use std::{fmt, str};
 
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
-use crate::steers;
+use crate::is_terminal_control;
 
-/// What the bytes of a name are, whatever they look like when printed.
+/// A key, set element or map field name. It holds raw bytes and escapes them for display.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Name(Bytes);
+pub struct ByteName(Bytes);
 
-/// How the second form begins.
-const ESCAPED: &str = "%%";
+/// The prefix of the escaped form.
+const ESCAPE_PREFIX: &str = "%%";
 
-impl Name {
-    /// Reads either form.
+impl ByteName {
+    /// Parses a name in plain or escaped form.
     ///
     /// # Errors
-    /// It begins like the second form and goes on otherwise.
-    pub fn parse(typed: &[u8]) -> Result<Name, String> {
-        let Some(escaped) = typed.strip_prefix(ESCAPED.as_bytes()) else {
-            return Ok(Name(Bytes::copy_from_slice(typed)));
+    /// Fails if the input starts with `%%` but is not a valid escaped name.
+    pub fn parse(input: &[u8]) -> Result<ByteName, String> {
+        let Some(escaped) = input.strip_prefix(ESCAPE_PREFIX.as_bytes()) else {
+            return Ok(ByteName(Bytes::copy_from_slice(input)));
         };
-        let refused = || {
-            let literal = Name(Bytes::copy_from_slice(typed)).escaped();
+        let invalid_escape = || {
+            let literal = ByteName(Bytes::copy_from_slice(input)).escaped();
             format!(
-                "what begins with %% has %XX in it for each byte XX that is escaped; the name that begins with %% itself is \
-                 typed as `{literal}`"
+                "a name that starts with %% must contain valid %XX escapes; to use this \
+                     name literally, write `{literal}`"
             )
         };
         if !escaped.is_empty() && !escaped.contains(&b'%') {
-            return Err(refused()); // rather than mean another name than the one that is typed
+            return Err(invalid_escape()); // otherwise the prefix would be dropped silently
         }
         let (mut name, mut rest) = (Vec::with_capacity(escaped.len()), escaped);
-        while let [first, behind @ ..] = rest {
-            rest = match (first, behind) {
-                (b'%', [high, low, behind @ ..]) => {
+        while let [first, tail @ ..] = rest {
+            rest = match (first, tail) {
+                (b'%', [high, low, tail @ ..]) => {
                     let digit = |digit: &u8| char::from(*digit).to_digit(16);
-                    let byte = digit(high).zip(digit(low)).ok_or_else(refused)?;
-                    name.push(u8::try_from((byte.0 << 4) | byte.1).expect("two digits"));
-                    behind
+                    let byte = digit(high).zip(digit(low)).ok_or_else(invalid_escape)?;
+                    name.push(
+                        u8::try_from((byte.0 << 4) | byte.1).expect("two hex digits fit in a byte"),
+                    );
+                    tail
                 }
-                (b'%', _) => return Err(refused()),
+                (b'%', _) => return Err(invalid_escape()),
                 (_, _) => {
                     name.push(*first);
-                    behind
+                    tail
                 }
             };
         }
-        Ok(Name(name.into()))
+        Ok(ByteName(name.into()))
     }
 
-    /// The bytes.
+    /// Returns the raw bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// The bytes, shared.
+    /// Returns a shared handle to the raw bytes.
     pub fn bytes(&self) -> Bytes {
         self.0.clone()
     }
 
-    /// As it stands before its kind in the path of a field.
+    /// Formats the name for a map field path (`NAME:KIND`), escaping it if it contains a colon.
     pub fn in_path(&self) -> String {
         match self.plain() {
             Some(text) if !text.contains(':') => text.to_owned(),
@@ -81,27 +84,30 @@ impl Name {
         }
     }
 
-    /// For a list whose names end with NUL: the bytes as they are, if they can be told from another name then.
-    pub fn before_nul(&self) -> Bytes {
-        match self.0.contains(&0) || self.0.starts_with(ESCAPED.as_bytes()) || self.0.is_empty() {
+    /// Formats the name for a NUL-separated list: raw bytes, unless that would be ambiguous.
+    pub fn for_nul_separated_list(&self) -> Bytes {
+        match self.0.contains(&0)
+            || self.0.starts_with(ESCAPE_PREFIX.as_bytes())
+            || self.0.is_empty()
+        {
             true => self.escaped().into(),
             false => self.bytes(),
         }
     }
 
-    /// The first form, if it will do.
+    /// Returns the plain form, or `None` if the name must be escaped.
     fn plain(&self) -> Option<&str> {
         let text = str::from_utf8(&self.0).ok()?;
         let is_plain = !text.is_empty()
             && text.trim().len() == text.len()
-            && !text.starts_with('-') // an option
-            && !text.starts_with(ESCAPED)
-            && !text.contains(steers);
+            && !text.starts_with('-') // would be parsed as an option
+            && !text.starts_with(ESCAPE_PREFIX)
+            && !text.contains(is_terminal_control);
         is_plain.then_some(text)
     }
 
     fn escaped(&self) -> String {
-        let mut text = ESCAPED.to_owned();
+        let mut text = ESCAPE_PREFIX.to_owned();
         for byte in &self.0 {
             match is_literal(*byte) {
                 true => text.push(char::from(*byte)),
@@ -112,18 +118,19 @@ impl Name {
     }
 }
 
-/// What stands for itself in the second form. A name of nothing else is never escaped.
+/// Returns true if the byte appears unchanged in the escaped form. A name that consists only of
+/// such bytes is never escaped.
 fn is_literal(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"_./".contains(&byte)
 }
 
-impl From<&Bytes> for Name {
-    fn from(bytes: &Bytes) -> Name {
-        Name(bytes.clone())
+impl From<&Bytes> for ByteName {
+    fn from(bytes: &Bytes) -> ByteName {
+        ByteName(bytes.clone())
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for ByteName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.plain() {
             Some(text) => f.write_str(text),
@@ -132,20 +139,20 @@ impl fmt::Display for Name {
     }
 }
 
-impl Serialize for Name {
+impl Serialize for ByteName {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-/// An argument of this type takes both forms, and bytes that are no text.
+/// Lets a clap argument accept both forms, including bytes that are not valid UTF-8.
 #[cfg(feature = "arguments")]
-impl clap::builder::ValueParserFactory for Name {
+impl clap::builder::ValueParserFactory for ByteName {
     type Parser = clap::builder::ValueParser;
 
     fn value_parser() -> Self::Parser {
         use clap::builder::{OsStringValueParser, TypedValueParser as _, ValueParser};
-        let parse = |typed: std::ffi::OsString| Name::parse(typed.as_encoded_bytes());
+        let parse = |input: std::ffi::OsString| ByteName::parse(input.as_encoded_bytes());
         ValueParser::new(OsStringValueParser::new().try_map(parse))
     }
 }
@@ -156,46 +163,46 @@ mod tests {
 
     use super::*;
 
-    fn back(name: &[u8]) {
-        let name = Name(Bytes::copy_from_slice(name));
+    fn assert_round_trip(name: &[u8]) {
+        let name = ByteName(Bytes::copy_from_slice(name));
         let printed = name.to_string();
-        assert_eq!(Name::parse(printed.as_bytes()), Ok(name.clone()), "{printed:?}");
-        assert_eq!(Name::parse(name.in_path().as_bytes()), Ok(name.clone()));
-        assert_eq!(Name::parse(&name.before_nul()), Ok(name.clone()));
-        assert!(!printed.contains(steers) && !printed.starts_with('-'), "{printed:?}");
-        assert_eq!(printed.trim(), printed, "a shell's `read` takes the edges off");
+        assert_eq!(ByteName::parse(printed.as_bytes()), Ok(name.clone()), "{printed:?}");
+        assert_eq!(ByteName::parse(name.in_path().as_bytes()), Ok(name.clone()));
+        assert_eq!(ByteName::parse(&name.for_nul_separated_list()), Ok(name.clone()));
+        assert!(!printed.contains(is_terminal_control) && !printed.starts_with('-'), "{printed:?}");
+        assert_eq!(printed.trim(), printed, "the shell's `read` strips surrounding whitespace");
         assert!(!printed.is_empty() && !name.in_path().contains(':'));
-        assert!(!name.before_nul().contains(&0));
+        assert!(!name.for_nul_separated_list().contains(&0));
     }
 
-    /// Whatever is printed can be typed back: all names of up to two bytes, all of up to five that are made of what has a meaning
-    /// somewhere, and many of any length.
+    /// Covers all names of up to two bytes, all names of up to five special characters, and random
+    /// longer names.
     #[test]
-    fn what_is_printed_is_the_same_name_when_typed() {
-        back(b"");
-        (0..=u8::MAX).for_each(|byte| back(&[byte]));
-        (0..=u16::MAX).for_each(|bytes| back(&bytes.to_be_bytes()));
+    fn printed_name_parses_to_the_same_bytes() {
+        assert_round_trip(b"");
+        (0..=u8::MAX).for_each(|byte| assert_round_trip(&[byte]));
+        (0..=u16::MAX).for_each(|bytes| assert_round_trip(&bytes.to_be_bytes()));
         let special = b"%2a- \n:\xff";
         for length in 3..=5u32 {
             for number in 0..special.len().pow(length) {
-                let digit = |place| special[number / special.len().pow(place) % special.len()];
-                back(&(0..length).map(digit).collect::<Vec<u8>>());
+                let digit =
+                    |position| special[number / special.len().pow(position) % special.len()];
+                assert_round_trip(&(0..length).map(digit).collect::<Vec<u8>>());
             }
         }
-        let mut chance = SmallRng::seed_from_u64(1);
+        let mut rng = SmallRng::seed_from_u64(1);
         for _ in 0..1_000 {
-            let length = chance.random_range(0..200);
-            back(&(0..length).map(|_| chance.random()).collect::<Vec<u8>>());
-            let text = (0..length).map(|_| chance.random::<char>()).collect::<String>();
-            back(text.as_bytes());
+            let length = rng.random_range(0..200);
+            assert_round_trip(&(0..length).map(|_| rng.random()).collect::<Vec<u8>>());
+            let text = (0..length).map(|_| rng.random::<char>()).collect::<String>();
+            assert_round_trip(text.as_bytes());
         }
     }
 
-    /// Ordinary names look as they always did.
     #[test]
-    fn how_names_look() {
+    fn only_unsafe_names_are_escaped() {
         let check = |name: &[u8], printed: &str| {
-            assert_eq!(Name(Bytes::copy_from_slice(name)).to_string(), printed);
+            assert_eq!(ByteName(Bytes::copy_from_slice(name)).to_string(), printed);
         };
         for plain in ["cart:7", "a b", "100%", "a%20b", "C:\\temp", "grün", "x=y,z", "a-b", "'q'"]
         {
@@ -209,14 +216,14 @@ mod tests {
         check("a\u{202e}b".as_bytes(), "%%a%E2%80%AEb");
     }
 
-    /// What looks escaped and is not is refused, with the way to type it; it is never another name.
     #[test]
-    fn half_an_escape_is_refused() {
-        for typed in ["%%a", "%%a%", "%%a%0", "%%a%zz", "%%%"] {
-            let error = Name::parse(typed.as_bytes()).expect_err(typed);
-            let (_, literal) = error.split_once('`').expect("it is quoted");
-            let name = Name::parse(literal.trim_end_matches('`').as_bytes());
-            assert_eq!(name.as_ref().map(Name::as_bytes), Ok(typed.as_bytes()), "{error}");
+    fn invalid_escape_is_rejected_with_the_literal_spelling() {
+        for input in ["%%a", "%%a%", "%%a%0", "%%a%zz", "%%%"] {
+            let error = ByteName::parse(input.as_bytes()).expect_err(input);
+            let (_, literal) =
+                error.split_once('`').expect("the error quotes the literal spelling");
+            let name = ByteName::parse(literal.trim_end_matches('`').as_bytes());
+            assert_eq!(name.as_ref().map(ByteName::as_bytes), Ok(input.as_bytes()), "{error}");
         }
     }
 }

@@ -1,20 +1,20 @@
-//! How a document is written in our code: [`object!`].
+//! The [`object!`] macro, which builds JSON documents.
 
-/// An object in JSON, written as that of a struct is; the order of its fields stays.
+/// Builds a serializable JSON object using struct literal syntax. The field order is preserved.
 ///
 /// ```text
 /// object! {
 ///     node: node.to_string(),
 ///     epoch,
-///     ?seed: seed,               left out if it is `None`
-///     ..status,                  all fields of this variable
+///     ?seed: seed,               omitted if it is `None`
+///     ..status,                  flattens the fields of this variable
 /// }
 /// ```
 #[macro_export]
 macro_rules! object {
-    // each field moves into the brackets, with its type, its value and what serde has to know
+    // each rule moves one field into the brackets, with its type, value and serde attribute
     ([$(($field:ident: $type:ty, $value:expr, $how:meta))*]) => {{
-        #[expect(non_camel_case_types, reason = "the type of a field has its name")]
+        #[expect(non_camel_case_types, reason = "each type parameter is named after its field")]
         let object = {
             #[derive(serde::Serialize)]
             struct Object<$($field),*> { $(#[$how] $field: $type),* }
@@ -40,22 +40,21 @@ macro_rules! object {
     ($($fields:tt)+) => { $crate::object!([] $($fields)+) };
 }
 
-/// A text that an [`object!`] leaves out if it is empty.
+/// Returns `None` for an empty string, so that [`object!`] omits the field.
 pub fn unless_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
 #[cfg(test)]
 mod tests {
-    /// Fields stay in their order; what is not there is left out, unless it is to be null.
     #[test]
-    fn an_object_is_as_it_stands() {
-        let told = object! { keys: 7, ?doubt: None::<u8> };
+    fn object_keeps_field_order_and_omits_optional_fields() {
+        let status = object! { keys: 7, ?reason: None::<u8> };
         let (silent, next) = (None::<u8>, None::<&str>);
         let document = object! {
             schema: "atoll.test/v1",
             ?seed: Some(u64::MAX),
-            ..told,
+            ..status,
             ..silent,
             next,
             all: [1, 2].map(|number| object! { number }),

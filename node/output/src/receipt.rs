@@ -1,17 +1,17 @@
-//! Who answered, and what the answer stands for; and the steps of a traced request.
+//! JSON for receipts (replica responses and the guarantee achieved) and request traces.
 
-use atoll_client::{NodeId, Outcome, Promise, Receipt, Trace};
+use atoll_client::{Guarantee, NodeId, Receipt, ReplicaOutcome, Trace};
 use serde::Serialize;
 
 use crate::object;
 
-/// The JSON of a write's receipt.
-pub fn of_write(receipt: &Receipt) -> impl Serialize + use<> {
+/// Builds the JSON for the receipt of a write.
+pub fn for_write(receipt: &Receipt) -> impl Serialize + use<> {
     document(receipt, Some(receipt.durable_needed))
 }
 
-/// The JSON of a read's receipt.
-pub fn of_read(receipt: &Receipt) -> impl Serialize + use<> {
+/// Builds the JSON for the receipt of a read.
+pub fn for_read(receipt: &Receipt) -> impl Serialize + use<> {
     document(receipt, None)
 }
 
@@ -21,9 +21,9 @@ fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + u
     let replicas = receipt.replicas.iter().map(|replica| {
         object! {
             node: name(&replica.node),
-            ?stands_in_for: replica.stands_in_for.as_ref().map(name),
-            outcome: replica.outcome.word(),
-            ?ms: answered(replica.outcome).then(|| f64::from(replica.micros) / 1000.0),
+            ?fallback_for: replica.fallback_for.as_ref().map(name),
+            outcome: replica.outcome.as_str(),
+            ?ms: is_response(replica.outcome).then(|| f64::from(replica.micros) / 1000.0),
         }
     });
     object! {
@@ -33,14 +33,14 @@ fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + u
         needed: receipt.needed,
         owners_needed: receipt.owners_needed,
         ?durable_needed: durable_needed,
-        promise: receipt.promise().word(),
-        ?meets: match receipt.promise() {
-            Promise::Strict { meets } => Some(meets),
-            Promise::Eventual | Promise::Linearizable => None,
+        guarantee: receipt.guarantee().as_str(),
+        ?meets: match receipt.guarantee() {
+            Guarantee::Strict { overlaps_with: meets } => Some(meets),
+            Guarantee::Eventual | Guarantee::Linearizable => None,
         },
-        ?revision: receipt.agreed.as_ref().map(|agreed| agreed.revision),
-        ?ballot: receipt.agreed.as_ref().map(|agreed| ballot(agreed.ballot)),
-        ?round_trips: receipt.agreed.as_ref().map(|agreed| agreed.round_trips),
+        ?revision: receipt.consensus.as_ref().map(|agreement| agreement.revision),
+        ?ballot: receipt.consensus.as_ref().map(|agreement| ballot(agreement.ballot)),
+        ?round_trips: receipt.consensus.as_ref().map(|agreement| agreement.round_trips),
         replicas: replicas.collect::<Vec<_>>(),
         hinted: names(&receipt.hinted),
         unhinted: names(&receipt.unhinted),
@@ -49,37 +49,40 @@ fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + u
     }
 }
 
-/// A ballot in short: era, round, node.
+/// Formats a ballot as `PARTITION_EPOCH.ROUND.NODE`.
 pub fn ballot(ballot: atoll_paxos::Ballot) -> String {
-    format!("{}.{}.{}", ballot.era, ballot.round, ballot.node)
+    format!("{}.{}.{}", ballot.partition_epoch, ballot.round, ballot.node)
 }
 
-/// Whether the time in a report is that of an answer.
-pub fn answered(outcome: Outcome) -> bool {
+/// Returns true if the replica responded, so that the time in its report is a response time.
+pub fn is_response(outcome: ReplicaOutcome) -> bool {
     match outcome {
-        Outcome::Durable
-        | Outcome::Written
-        | Outcome::Current
-        | Outcome::Behind
-        | Outcome::Corrupt
-        | Outcome::Refused
-        | Outcome::KnowsNothing
-        | Outcome::HintsFull
-        | Outcome::InDoubt => true,
-        Outcome::NotAsked | Outcome::Pending | Outcome::Down | Outcome::Silent => false,
+        ReplicaOutcome::Durable
+        | ReplicaOutcome::Written
+        | ReplicaOutcome::Current
+        | ReplicaOutcome::Behind
+        | ReplicaOutcome::Corrupt
+        | ReplicaOutcome::Refused
+        | ReplicaOutcome::NoData
+        | ReplicaOutcome::HintsFull
+        | ReplicaOutcome::Unverified => true,
+        ReplicaOutcome::NotContacted
+        | ReplicaOutcome::Pending
+        | ReplicaOutcome::Down
+        | ReplicaOutcome::Silent => false,
     }
 }
 
-/// The JSON of a trace.
+/// Builds the JSON for a trace.
 fn trace(trace: &Trace) -> impl Serialize + use<> {
     let name = |node: u32| NodeId(node).to_string();
     let steps = trace.steps.iter().map(|step| {
         object! {
             node: name(step.node),
             micros: step.micros,
-            // never changes its meaning; the words may
-            number: step.deed.number(),
-            step: step.deed.words(),
+            // the number is stable; the description may change
+            number: step.event.number(),
+            step: step.event.as_str(),
             ?peer: step.peer.map(name),
         }
     });
@@ -87,6 +90,6 @@ fn trace(trace: &Trace) -> impl Serialize + use<> {
     object! {
         steps: steps.collect::<Vec<_>>(),
         ?untraced: (!untraced.is_empty()).then_some(untraced),
-        ?left_out: (trace.left_out != 0).then_some(trace.left_out),
+        ?omitted: (trace.omitted != 0).then_some(trace.omitted),
     }
 }

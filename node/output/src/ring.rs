@@ -1,4 +1,4 @@
-//! Who owns what: `atoll.ring/v1`; and what is to be said of a ring that cannot be changed now, or was left half-changed.
+//! Partition ownership (`atoll.ring/v1`), and messages about blocked or cancelled topology changes.
 
 use atoll_client::{MovesReport, View};
 use atoll_ring::Member;
@@ -6,42 +6,43 @@ use serde::Serialize;
 
 use crate::object;
 
-/// A member, and how much of the ring it owns.
-pub struct Share<'a> {
+/// A member and its share of the ring.
+pub struct MemberShare<'a> {
     /// The member.
     pub member: &'a Member,
-    /// Partitions of which it is an owner.
+    /// The number of partitions that the member owns.
     pub partitions: usize,
-    /// Those of which it is the first.
-    pub first_of: usize,
-    /// The part of all replicas that it holds, up to 1.
-    pub part: f64,
+    /// The number of partitions for which it is first in the preference list.
+    pub primary_partitions: usize,
+    /// Its fraction of all replicas, from 0 to 1.
+    pub fraction: f64,
 }
 
-/// What each member owns.
-pub fn shares(view: &View) -> Vec<Share<'_>> {
+/// Computes each member's share of the ring.
+pub fn shares(view: &View) -> Vec<MemberShare<'_>> {
     let total = f64::from(view.partitions().count()) * f64::from(view.replicas());
-    let of = |member| Share { member, partitions: 0, first_of: 0, part: 0.0 };
-    let mut shares: Vec<Share> = view.members().iter().map(of).collect();
+    let empty_share =
+        |member| MemberShare { member, partitions: 0, primary_partitions: 0, fraction: 0.0 };
+    let mut shares: Vec<MemberShare> = view.members().iter().map(empty_share).collect();
     for partition in view.partitions().all() {
         let owners = view.owners(partition).all();
         for share in shares.iter_mut().filter(|share| owners.contains(&share.member.id)) {
             share.partitions += 1;
-            share.first_of += usize::from(owners.first() == Some(&share.member.id));
+            share.primary_partitions += usize::from(owners.first() == Some(&share.member.id));
         }
     }
     for share in &mut shares {
-        share.part = f64::from(u32::try_from(share.partitions).unwrap_or(u32::MAX)) / total;
+        share.fraction = f64::from(u32::try_from(share.partitions).unwrap_or(u32::MAX)) / total;
     }
     shares
 }
 
-/// What is not as it should be with the placement.
+/// Returns warnings about the replica placement.
 pub fn warnings(view: &View) -> Vec<String> {
-    view.warnings().iter().map(ToString::to_string).chain(left_over(view)).collect()
+    view.warnings().iter().map(ToString::to_string).chain(cancelled_change_warning(view)).collect()
 }
 
-/// The document.
+/// Builds the `atoll.ring/v1` document.
 pub fn document(view: &View) -> impl Serialize + use<> {
     let shares = shares(view);
     let members = shares.iter().map(|share| {
@@ -52,8 +53,8 @@ pub fn document(view: &View) -> impl Serialize + use<> {
             weight: share.member.weight,
             incarnation: share.member.incarnation,
             partitions_owned: share.partitions,
-            partitions_first: share.first_of,
-            share: share.part,
+            partitions_first: share.primary_partitions,
+            share: share.fraction,
         }
     });
     object! {
@@ -67,27 +68,29 @@ pub fn document(view: &View) -> impl Serialize + use<> {
     }
 }
 
-/// What a cancelled change has left half-done, and how to end it.
-pub fn left_over(view: &View) -> Option<String> {
-    let (left, replicas) = (view.left_over(), view.replicas());
-    let (partitions, have) = if left == 1 { ("partition", "has") } else { ("partitions", "have") };
+/// Returns a warning if a cancelled topology change has left partitions with the wrong owners.
+pub fn cancelled_change_warning(view: &View) -> Option<String> {
+    let (left, replicas) = (view.misplaced_count(), view.replicas());
+    let (partitions, verb) = if left == 1 { ("partition", "does") } else { ("partitions", "do") };
     (left > 0).then(|| {
         format!(
-            "a change was cancelled: {left} {partitions} {have} not {replicas} owners that stay; finish \
-             with atoll cluster rebalance, or wish for what there was before"
+            "a topology change was cancelled: {left} {partitions} {verb} not have \
+                 {replicas} permanent owners; run `atoll cluster rebalance` to finish the \
+                 change, or request the previous topology"
         )
     })
 }
 
-/// The reason with its epoch, whether or not the node has said it already.
-pub fn in_words(view: &View, why: &str) -> String {
-    match why.contains("frozen") {
-        true => why.to_owned(),
-        false => format!("ring frozen at epoch {}: {why}", view.epoch()),
+/// Prefixes `reason` with "ring frozen" and the epoch, unless the node has already done so.
+pub fn frozen_message(view: &View, reason: &str) -> String {
+    match reason.contains("frozen") {
+        true => reason.to_owned(),
+        false => format!("ring frozen at epoch {}: {reason}", view.epoch()),
     }
 }
 
-/// Why the ring cannot be changed, if no node that answers can. In the words of the one that sees most voters.
+/// Returns the reason why topology changes are blocked, if all responding nodes report one. Uses
+/// the report of the node that reaches the most voters.
 pub fn frozen<'a>(reports: &[&'a MovesReport]) -> Option<&'a str> {
     if reports.iter().any(|report| report.frozen.is_empty()) {
         return None;
@@ -104,11 +107,10 @@ mod tests {
         MovesReport { voters_reachable, frozen: frozen.into(), ..MovesReport::default() }
     }
 
-    /// One node that can change the ring is enough; else who sees most says why.
     #[test]
-    fn frozen_is_when_nobody_can() {
-        let (alone, two, fine) = (report(1, "1 of 5"), report(2, "2 of 5"), report(3, ""));
-        assert_eq!(frozen(&[&alone, &fine]), None);
+    fn ring_is_frozen_only_if_every_node_reports_it() {
+        let (alone, two, healthy) = (report(1, "1 of 5"), report(2, "2 of 5"), report(3, ""));
+        assert_eq!(frozen(&[&alone, &healthy]), None);
         assert_eq!(frozen(&[&alone, &two]), Some("2 of 5"));
         assert_eq!(frozen(&[]), None);
     }

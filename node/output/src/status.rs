@@ -1,25 +1,26 @@
-//! How the nodes are, each asked itself: `atoll.status/v1`.
+//! Cluster status, collected from each node directly: `atoll.status/v1`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_client::{Client, NodeId, NodeStatus, View};
-use atoll_ring::{Member, Owners};
-use atoll_wire::Times;
+use atoll_ring::{Member, PartitionOwners};
+use atoll_wire::SparseHistogram;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use crate::{ending::Ending, moves::Moves, object, ring, unless_empty};
+use crate::{expiry::CertificateExpiry, moves::MovesDocument, object, ring, unless_empty};
 
-/// All members of a cluster, as they are at one moment.
+/// A snapshot of the status of all cluster members.
 pub struct ClusterStatus {
-    /// The view in which they are members.
+    /// The view that lists the members.
     pub view: Arc<View>,
-    /// What came of asking each.
-    pub nodes: Vec<Asked>,
-    /// Why the ring cannot be changed now; none if it can, or if only an operator may know.
+    /// The result of the status request to each member.
+    pub nodes: Vec<MemberReport>,
+    /// The reason why topology changes are blocked. `None` if they are not, or if the caller is not
+    /// an operator.
     pub frozen: Option<String>,
-    /// What moves from owner to owner.
-    pub moves: Moves,
+    /// The partition moves in progress.
+    pub moves: MovesDocument,
     /// The Raft leader, if one is known. Only operators receive this and the following fields.
     pub leader: Option<NodeId>,
     /// The highest number of voters that any node can reach.
@@ -36,51 +37,52 @@ pub struct Ownership {
     /// Its fraction of all replicas, from 0 to 1.
     pub share: f64,
     /// The number of partitions that it will receive.
-    pub partitions_coming: u32,
+    pub partitions_incoming: u32,
     /// The number of partitions that it will hand off.
-    pub partitions_going: u32,
+    pub partitions_outgoing: u32,
 }
 
-/// A member, and what came of asking it.
-pub struct Asked {
+/// A member and the result of its status request.
+pub struct MemberReport {
     /// The member.
     pub member: Member,
-    /// Its part of the ring.
+    /// Its share of the ring.
     pub ownership: Ownership,
-    /// What is not as it should be.
+    /// The reason why the member is unhealthy, if it is.
     pub reason: Option<String>,
-    /// `None`: it is silent.
+    /// The member's status, or `None` if it did not respond.
     pub status: Option<NodeStatus>,
 }
 
 impl ClusterStatus {
-    /// Asks all members at once, each for so long.
-    pub async fn ask(client: &Arc<Client>, timeout: Duration) -> ClusterStatus {
+    /// Queries all members concurrently, with `timeout` for each request.
+    pub async fn fetch(client: &Arc<Client>, timeout: Duration) -> ClusterStatus {
         let view = client.view();
         let owned = ownership(&view);
-        let ask = async |member: &Member| {
+        let query_member = async |member: &Member| {
             let (reason, status) = match client.status(member.id, timeout).await {
-                Ok(status) => (remark(&status), Some(status)),
+                Ok(status) => (health_problems(&status), Some(status)),
                 Err(error) => (Some(error.to_string()), None),
             };
             let ownership = owned.get(&member.id).copied().unwrap_or_default();
-            Asked { member: member.clone(), ownership, reason, status }
+            MemberReport { member: member.clone(), ownership, reason, status }
         };
-        let nodes = join_all(view.members().iter().map(ask)).await;
+        let nodes = join_all(view.members().iter().map(query_member)).await;
         let reports = client.moves(timeout).await.into_iter();
         let reports = reports.filter_map(|(node, report)| Some((node, report.ok()?))).collect();
-        let moves = Moves::of(&view, &reports);
-        let frozen = moves.frozen.as_ref().map(|why| ring::in_words(&view, why));
+        let moves = MovesDocument::from_reports(&view, &reports);
+        let frozen = moves.frozen.as_ref().map(|reason| ring::frozen_message(&view, reason));
         // A node that cannot change the ring may remember a former leader.
         let mut current = reports.values().filter(|report| report.frozen.is_empty());
         let leader = current.find_map(|report| report.leader).map(NodeId);
         let voters_reachable = reports.values().map(|report| report.voters_reachable).max();
         let mut waits = reports.values().map(|report| &report.voters_wait);
-        let voters_wait = waits.find(|why| !why.is_empty()).cloned();
+        let voters_wait = waits.find(|reason| !reason.is_empty()).cloned();
         ClusterStatus { view, nodes, frozen, moves, leader, voters_reachable, voters_wait }
     }
 
-    /// Whether each node answers, serves, hears the others and doubts nothing.
+    /// Returns true if every node responds, serves requests, reaches its peers and has no
+    /// unverified data.
     pub fn is_healthy(&self) -> bool {
         self.nodes.iter().all(|node| node.reason.is_none())
     }
@@ -90,7 +92,7 @@ impl ClusterStatus {
         self.view.invitations().iter().map(|open| open.node.to_string()).collect()
     }
 
-    /// The document, with what its reader should know of himself.
+    /// Builds the `atoll.status/v1` document. `warning` concerns the caller's own certificate.
     pub fn document(&self, warning: Option<&str>) -> impl Serialize {
         object! {
             schema: "atoll.status/v1",
@@ -106,37 +108,37 @@ impl ClusterStatus {
             moving: self.moves.moving.len(),
             waiting: self.moves.waiting.len(),
             // partitions that a cancelled change has left with the wrong owners
-            left_over: self.view.left_over(),
+            left_over: self.view.misplaced_count(),
             invited: self.invited(),
             removed: self.view.removed().len(),
-            nodes: self.nodes.iter().map(Asked::document).collect::<Vec<_>>(),
-            // why the ring cannot be changed now; absent if it can, or if only an operator may know
+            nodes: self.nodes.iter().map(MemberReport::document).collect::<Vec<_>>(),
+            // reason why topology changes are blocked; absent if they are not, or for non-operators
             ?frozen: self.frozen.as_ref(),
             ?warning: warning,
         }
     }
 }
 
-impl Asked {
-    /// In a word.
+impl MemberReport {
+    /// Returns `up` or `unreachable`.
     pub fn state(&self) -> &'static str {
-        if self.status.is_some() { "up" } else { "silent" }
+        if self.status.is_some() { "up" } else { "unreachable" }
     }
 
-    /// What a node that answers will run into if nobody acts.
+    /// Returns the conditions that will become problems unless an operator acts.
     pub fn warnings(&self) -> Vec<String> {
         let Some(status) = &self.status else { return Vec::new() };
         let mut warnings = Vec::new();
-        if let Some(ending) = Ending::of_node(status.certificate_expires_ms)
-            && ending.is_near()
+        if let Some(expiry) = CertificateExpiry::from_node_status(status.certificate_expires_ms)
+            && expiry.expires_soon()
         {
             let node = NodeId(status.node);
-            warnings.push(format!("certificate {ending}: atoll cluster renew DIR {node}"));
+            warnings.push(format!("certificate {expiry}; run `atoll cluster renew DIR {node}`"));
         }
         if !status.certificate_problem.is_empty() {
             warnings.push(format!("certificate not renewed: {}", status.certificate_problem));
         }
-        warnings.extend(collection_waits(status));
+        warnings.extend(gc_warning(status));
         warnings
     }
 
@@ -162,15 +164,17 @@ impl Asked {
 fn ownership(view: &View) -> BTreeMap<NodeId, Ownership> {
     let mut nodes: BTreeMap<NodeId, Ownership> = BTreeMap::new();
     for partition in view.partitions().all() {
-        let (Owners::One(current) | Owners::Joint { old: current, .. }) = view.owners(partition);
-        let target = view.wanted().get(&partition).map_or(view.settled(partition), Vec::as_slice);
+        let (PartitionOwners::One(current) | PartitionOwners::Joint { old: current, .. }) =
+            view.owners(partition);
+        let target =
+            view.wanted().get(&partition).map_or(view.target_owners(partition), Vec::as_slice);
         for owner in current {
             let node = nodes.entry(*owner).or_default();
             node.partitions += 1;
-            node.partitions_going += u32::from(!target.contains(owner));
+            node.partitions_outgoing += u32::from(!target.contains(owner));
         }
         for owner in target.iter().filter(|node| !current.contains(node)) {
-            nodes.entry(*owner).or_default().partitions_coming += 1;
+            nodes.entry(*owner).or_default().partitions_incoming += 1;
         }
     }
     let total: u32 = nodes.values().map(|node| node.partitions).sum();
@@ -180,59 +184,59 @@ fn ownership(view: &View) -> BTreeMap<NodeId, Ownership> {
     nodes
 }
 
-/// What is not as it should be with a node that answers.
-fn remark(status: &NodeStatus) -> Option<String> {
-    let mut remarks = Vec::new();
-    if !status.rising.is_empty() {
-        remarks.push(format!("starting: {}", status.rising));
+/// Describes the health problems in a node's status, if there are any.
+fn health_problems(status: &NodeStatus) -> Option<String> {
+    let mut problems = Vec::new();
+    if !status.starting_reason.is_empty() {
+        problems.push(format!("starting: {}", status.starting_reason));
     }
     let names = |nodes| node_names(nodes).unwrap_or_default().join(", ");
-    if status.rising.is_empty() && !status.unheard.is_empty() {
-        remarks.push(format!("recovering: synchronizes with {}", names(&status.unheard)));
+    if status.starting_reason.is_empty() && !status.unconfirmed.is_empty() {
+        problems.push(format!("recovering: synchronizing with {}", names(&status.unconfirmed)));
     }
     if !status.waits_for.is_empty() {
         let missing = names(&status.waits_for);
-        remarks.push(format!(
-            "recovering: waits for {missing} before it counts in strong and strict requests (start \
-             {missing}, or run `atoll repair run --accept-loss` and, if the loss is permanent, \
-             `atoll cluster leave --dead`)"
+        problems.push(format!(
+            "recovering: waiting for {missing} before joining strong and strict quorums \
+                 (start {missing}, or run `atoll repair run --accept-loss` and, if the loss is \
+                 permanent, `atoll cluster leave --dead`)"
         ));
     }
-    if status.partitions_in_doubt > 0 {
-        let (partitions, why) = (status.partitions_in_doubt, &status.doubt);
-        remarks.push(format!("in doubt: {partitions} partitions to be compared, because {why}"));
+    if status.unverified_partitions > 0 {
+        let (partitions, reason) = (status.unverified_partitions, &status.recovery_reason);
+        problems.push(format!("unverified: {partitions} partitions need repair because {reason}"));
     }
-    if status.keys_in_doubt > 0 {
-        let keys = status.keys_in_doubt;
-        remarks.push(format!("in doubt: {keys} keys whose records were damaged"));
+    if status.unverified_keys > 0 {
+        let keys = status.unverified_keys;
+        problems.push(format!("unverified: {keys} keys had corrupt records"));
     }
     if status.quarantined_ranges > 0 {
         let ranges = status.quarantined_ranges;
-        remarks.push(format!("{ranges} damaged key ranges are quarantined"));
+        problems.push(format!("{ranges} corrupt key ranges are quarantined"));
     }
     if !status.read_only.is_empty() {
-        remarks.push(format!("read-only: {}", status.read_only));
+        problems.push(format!("read-only: {}", status.read_only));
     }
     if !status.clock_problem.is_empty() {
-        remarks.push(format!("takes no writes that go by time: {}", status.clock_problem));
+        problems.push(format!("rejecting time-dependent writes: {}", status.clock_problem));
     }
-    let missed: Vec<String> = status
+    let unreachable: Vec<String> = status
         .peers
         .iter()
         .filter(|peer| !peer.up)
         .map(|peer| NodeId(peer.node).to_string())
         .collect();
-    if !missed.is_empty() {
-        remarks.push(format!("does not hear {}", missed.join(", ")));
+    if !unreachable.is_empty() {
+        problems.push(format!("cannot reach {}", unreachable.join(", ")));
     }
-    (!remarks.is_empty()).then(|| remarks.join("; "))
+    (!problems.is_empty()).then(|| problems.join("; "))
 }
 
-/// Since when, and for what, the tombstones of a node wait; none if they are collected as usual.
-pub fn collection_waits(status: &NodeStatus) -> Option<String> {
-    let why = unless_empty(&status.collection_obstacle)?;
-    let lag = humantime::format_duration(Duration::from_secs(status.collection_lag_ms / 1000));
-    Some(format!("tombstones have not been collected for {lag}: {why}"))
+/// Returns a warning with the duration and cause if tombstone garbage collection is blocked.
+pub fn gc_warning(status: &NodeStatus) -> Option<String> {
+    let reason = unless_empty(&status.gc_blocked_reason)?;
+    let lag = humantime::format_duration(Duration::from_secs(status.gc_lag_ms / 1000));
+    Some(format!("tombstones have not been collected for {lag}: {reason}"))
 }
 
 fn node_names(nodes: &[u32]) -> Option<Vec<String>> {
@@ -252,50 +256,51 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
         disk_bytes: status.disk_bytes,
         free_bytes: status.free_bytes,
         ?read_only: unless_empty(&status.read_only),
-        // by how much its wall clock is ahead of the middle of all
+        // offset of the node's clock from the cluster median
         clock_ahead_ms: status.clock_ahead_ms,
-        // why it takes no writes that go by time
+        // reason why the node rejects time-dependent writes
         ?clock_problem: unless_empty(&status.clock_problem),
         certificate_expires_ms: status.certificate_expires_ms,
-        ?certificate_expires: Ending::of_node(status.certificate_expires_ms).map(|it| it.date()),
+        ?certificate_expires: CertificateExpiry::from_node_status(status.certificate_expires_ms).map(|it| it.date()),
         ?certificate_problem: unless_empty(&status.certificate_problem),
         durable_sequence: status.durable_sequence,
-        // what it waits for before it serves anybody
-        ?rising: unless_empty(&status.rising),
+        // the condition that the node is waiting for before it serves requests
+        ?starting: unless_empty(&status.starting_reason),
         // reachable nodes with which it has not synchronized since its start
-        ?synchronizes_with: node_names(&status.unheard),
+        ?synchronizes_with: node_names(&status.unconfirmed),
         // unreachable nodes without which it does not count in strong and strict requests
         ?waits_for: node_names(&status.waits_for),
-        // why it doubts what it holds
-        ?doubt: unless_empty(&status.doubt),
-        partitions_in_doubt: status.partitions_in_doubt,
-        keys_in_doubt: status.keys_in_doubt,
+        // reason why the node's data is unverified
+        ?unverified_reason: unless_empty(&status.recovery_reason),
+        unverified_partitions: status.unverified_partitions,
+        unverified_keys: status.unverified_keys,
         quarantined_ranges: status.quarantined_ranges,
         hints: status.hints,
         hint_bytes: status.hint_bytes,
         hints_refused: status.hints_refused,
         corrupt_records: status.corrupt_records,
         repaired: status.repaired,
-        // keys mended by comparing with other owners
+        // keys repaired by anti-entropy
         exchanged: status.exchanged,
-        // since every partition was known to be equal with all its owners; absent = some were not since the start
+        // time since all partitions were last in sync with their other owners; absent if some have
+        // not been since startup
         ?compared_ms_ago: Some(status.compared_ms_ago).filter(|ms| *ms != u64::MAX),
         tombstones: status.tombstones,
-        // tombstones removed, and expired values deleted, since the start
+        // tombstones removed and expired values deleted since startup
         collected: status.collected,
         expired: status.expired,
-        // how long its oldest tombstones have waited, and for what
-        collection_lag_ms: status.collection_lag_ms,
-        ?collection_obstacle: unless_empty(&status.collection_obstacle),
+        // age of the oldest uncollected tombstones, and the cause of the delay
+        gc_lag_ms: status.gc_lag_ms,
+        ?gc_blocked_by: unless_empty(&status.gc_blocked_reason),
         writes: status.writes,
         reads: status.reads,
         hedges: status.hedges,
-        // how long the requests took that it coordinated; absent = there were none
+        // coordinator latency; absent if there were no requests
         ?write_ms: quantiles(&status.write_times),
         ?read_ms: quantiles(&status.read_times),
-        // requests that too few owners answered, or not in time
+        // requests that missed their quorum or timed out
         unmet: status.unmet,
-        // reads in which an owner answered with less than was found
+        // reads in which an owner returned stale data
         reads_behind: status.reads_behind,
         peers: status.peers.iter().map(|peer| object! {
             node: NodeId(peer.node).to_string(),
@@ -307,8 +312,8 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
     }
 }
 
-/// Of all requests since the start, a quarter too long at most.
-fn quantiles(times: &Times) -> Option<impl Serialize + use<>> {
-    let ms = |so_many| Some(times.all_but_one_in(so_many)?.as_secs_f64() * 1000.0);
+/// Returns p50 and p99 of all requests since startup. The values overestimate by at most 25%.
+fn quantiles(times: &SparseHistogram) -> Option<impl Serialize + use<>> {
+    let ms = |one_in| Some(times.tail_quantile(one_in)?.as_secs_f64() * 1000.0);
     Some(object! { p50: ms(2)?, p99: ms(100)? })
 }

@@ -1,39 +1,40 @@
-//! An owner's part.
+//! The Paxos acceptor, which runs on each owner.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Ballot, Record, Stamp};
+use crate::{Ballot, RegisterRecord, Stamp};
 
-/// What owners keep and pass on. Its age is all that most of this has to know, so a value need not be read to be replaced.
+/// A record with a stamp. The protocol mostly needs only the stamp, so a value can be replaced
+/// without being read.
 pub trait Stamped: Clone {
-    /// How old it is.
+    /// Returns the version of the record.
     fn stamp(&self) -> Stamp;
 }
 
-impl Stamped for Record {
+impl Stamped for RegisterRecord {
     fn stamp(&self) -> Stamp {
         self.stamp
     }
 }
 
-/// An owner's copy of a key: what it has accepted, and what it has promised.
+/// An owner's state for one key: its promised ballot and accepted record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Acceptor<R = Record> {
+pub struct Acceptor<R = RegisterRecord> {
     promised: Ballot,
     record: R,
     /// The record came from [`Acceptor::recover`] and has not been accepted since.
     is_copy: bool,
 }
 
-/// Something newer was promised, or accepted, already.
+/// The error returned when a higher ballot has already been promised or accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refused {
-    /// The ballot that counts here.
+pub struct BallotRejected {
+    /// The currently promised ballot.
     pub promised: Ballot,
 }
 
 impl<R: Stamped> Acceptor<R> {
-    /// What an owner has on its disk. Whoever has accepted a record has promised its ballot.
+    /// Creates an acceptor from stored state. Accepting a record implies promising its ballot.
     #[must_use]
     pub fn new(promised: Ballot, record: R) -> Self {
         Acceptor { promised: promised.max(record.stamp().ballot), record, is_copy: false }
@@ -45,22 +46,23 @@ impl<R: Stamped> Acceptor<R> {
         Acceptor { is_copy: true, ..Acceptor::new(promised, record) }
     }
 
-    /// Promises to accept nothing below a ballot, and shows what it has. The answer counts when the promise is on the disk.
+    /// Promises to reject lower ballots and returns the accepted record. The caller must persist
+    /// the promise before responding.
     ///
     /// # Errors
     /// A higher ballot was promised.
-    pub fn prepare(&mut self, ballot: Ballot) -> Result<&R, Refused> {
+    pub fn prepare(&mut self, ballot: Ballot) -> Result<&R, BallotRejected> {
         self.check(ballot)?;
         self.promised = ballot;
         Ok(&self.record)
     }
 
-    /// Accepts a record, if it is newer than the one that is here. Whoever sends it, and why: a change, or a read that brings it to more
-    /// owners, or a repair. The answer counts when the record is on the disk.
+    /// Accepts a record from a proposal, read write-back or repair, and stores it if it is newer.
+    /// The caller must persist it before responding.
     ///
     /// # Errors
     /// A higher ballot than the record's was promised.
-    pub fn accept(&mut self, record: &R) -> Result<Stamp, Refused> {
+    pub fn accept(&mut self, record: &R) -> Result<Stamp, BallotRejected> {
         let stamp = record.stamp();
         self.check(stamp.ballot)?;
         self.promised = stamp.ballot;
@@ -71,15 +73,17 @@ impl<R: Stamped> Acceptor<R> {
         Ok(stamp)
     }
 
-    /// Takes over what another owner has, if that is newer, **whatever was promised**: for an owner that joins. It lacks
-    /// what others know it to have, and a promise is no reason to go on lacking it.
+    /// Stores another owner's record if it is newer, **regardless of promises**. A joining owner
+    /// must receive the records of the owner that it replaces, even if it has already promised a
+    /// higher ballot.
     pub fn copy(&mut self, record: &R) {
         if record.stamp() > self.record.stamp() {
             self.record = record.clone();
         }
     }
 
-    /// Stores another owner's record if it is newer, regardless of promises, and marks it as a copy.
+    /// Stores another owner's record if it is newer, regardless of promises, and marks it as a
+    /// copy.
     ///
     /// The owner may have accepted the record before a rollback, so it must report it to proposers
     /// and readers. It may also have promised to refuse it, so the copy is not a vote.
@@ -95,21 +99,21 @@ impl<R: Stamped> Acceptor<R> {
         self.is_copy
     }
 
-    /// What it has accepted last.
+    /// Returns the last accepted record.
     #[must_use]
     pub fn record(&self) -> &R {
         &self.record
     }
 
-    /// What it has promised.
+    /// Returns the promised ballot.
     #[must_use]
     pub fn promised(&self) -> Ballot {
         self.promised
     }
 
-    fn check(&self, ballot: Ballot) -> Result<(), Refused> {
+    fn check(&self, ballot: Ballot) -> Result<(), BallotRejected> {
         match ballot < self.promised {
-            true => Err(Refused { promised: self.promised }),
+            true => Err(BallotRejected { promised: self.promised }),
             false => Ok(()),
         }
     }

@@ -1,39 +1,47 @@
-//! Ballots and stamps: what is newer than what.
+//! Ballots and stamps, which order proposals and records.
 
 use atoll_ring::{Epoch, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// The right to change a key, until a higher one is promised. Compared field by field.
+/// A Paxos ballot, which lets its proposer change a key until a higher one is promised. Ballots are
+/// compared field by field.
 ///
-/// No ballot is given out twice: a node counts its rounds while it runs, and draws a number at each start.
+/// Ballots are unique, because a node increments its round while running and picks a random number
+/// at each start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The last epoch in which the key's owners changed. Nobody goes on under a ballot of an older one.
-    pub era: Epoch,
-    /// Higher than any that the node had heard of.
+    /// The last epoch in which the key's owners changed. Ballots of earlier epochs are never
+    /// reused.
+    pub partition_epoch: Epoch,
+    /// A round higher than any that the node had seen.
     pub round: u32,
-    /// Whose it is.
+    /// The proposing node.
     pub node: NodeId,
-    /// Drawn by that node when it started.
+    /// The random number that the node chose at startup.
     pub start: u64,
 }
 
 impl Ballot {
-    /// Below all that are given out: nothing was promised.
-    pub const NONE: Ballot = Ballot { era: Epoch(0), round: 0, node: NodeId(0), start: 0 };
+    /// The lowest ballot, meaning that nothing was promised.
+    pub const NONE: Ballot =
+        Ballot { partition_epoch: Epoch(0), round: 0, node: NodeId(0), start: 0 };
 
-    /// One above another, in this era.
+    /// Returns a ballot in this partition epoch with the round after that of `other`.
     #[must_use]
-    pub fn above(other: Ballot, era: Epoch, node: NodeId, start: u64) -> Ballot {
-        let round = if other.era == era { other.round.saturating_add(1) } else { 1 };
-        Ballot { era, round, node, start }
+    pub fn above(other: Ballot, partition_epoch: Epoch, node: NodeId, start: u64) -> Ballot {
+        let round = if other.partition_epoch == partition_epoch {
+            other.round.saturating_add(1)
+        } else {
+            1
+        };
+        Ballot { partition_epoch, round, node, start }
     }
 
-    /// Above all of this round, and of the era's earlier ones. An owner that has forgotten what it has promised, but knows that it was no later
-    /// round, promises this.
+    /// Returns the highest ballot of this round. An owner that has lost its promise but knows an
+    /// upper bound on its round promises this ballot.
     #[must_use]
-    pub fn after_round(era: Epoch, round: u32) -> Ballot {
-        Ballot { era, round, node: NodeId(u32::MAX), start: u64::MAX }
+    pub fn after_round(partition_epoch: Epoch, round: u32) -> Ballot {
+        Ballot { partition_epoch, round, node: NodeId(u32::MAX), start: u64::MAX }
     }
 }
 
@@ -43,24 +51,24 @@ impl Default for Ballot {
     }
 }
 
-/// The age of a record. Of two the greater is newer, and equal ones are the same record.
+/// The version of a record. A greater stamp is newer, and equal stamps imply equal records.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Stamp {
-    /// Under which it was made.
+    /// The ballot under which the record was proposed.
     pub ballot: Ballot,
-    /// The number of its last operation: rises over all ballots.
+    /// The sequence number of the record's last operation, which increases across ballots.
     pub step: u64,
 }
 
 impl Stamp {
-    /// In bytes, of which the greater are newer, too.
+    /// Returns an order-preserving encoding.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 32] {
-        let Ballot { era, round, node, start } = self.ballot;
+        let Ballot { partition_epoch, round, node, start } = self.ballot;
         let mut bytes = [0; 32];
-        bytes[..8].copy_from_slice(&era.0.to_be_bytes());
+        bytes[..8].copy_from_slice(&partition_epoch.0.to_be_bytes());
         bytes[8..12].copy_from_slice(&round.to_be_bytes());
         bytes[12..16].copy_from_slice(&node.0.to_be_bytes());
         bytes[16..24].copy_from_slice(&start.to_be_bytes());
@@ -68,12 +76,12 @@ impl Stamp {
         bytes
     }
 
-    /// From those bytes.
+    /// Decodes the output of `to_bytes`.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; 32]) -> Stamp {
         let long = |at: usize| u64::from_be_bytes(std::array::from_fn(|index| bytes[at + index]));
         let short = |at: usize| u32::from_be_bytes(std::array::from_fn(|index| bytes[at + index]));
-        let (era, round, node) = (Epoch(long(0)), short(8), NodeId(short(12)));
-        Stamp { ballot: Ballot { era, round, node, start: long(16) }, step: long(24) }
+        let (partition_epoch, round, node) = (Epoch(long(0)), short(8), NodeId(short(12)));
+        Stamp { ballot: Ballot { partition_epoch, round, node, start: long(16) }, step: long(24) }
     }
 }

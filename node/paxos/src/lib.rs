@@ -1,80 +1,85 @@
-//! One key with one value: a consensus register among its owners. No log, no election, no clock.
+//! Per-key consensus among a key's owners, without a log, leader election or clock.
 //!
-//! Each key is decided by itself (CASPaxos: Rystsov, *CASPaxos: Replicated State Machines without logs*, 2018). A change takes the record that a
-//! majority of the owners has, makes the next one from it, and is done when a majority has accepted that. Majorities overlap, so
-//! there is one order of changes, and every read sees the latest.
+//! This is CASPaxos (Rystsov, *CASPaxos: Replicated State Machines without logs*, 2018). A change
+//! reads the newest record from a majority of the owners, derives the next record, and completes
+//! when a majority has accepted it. Because majorities overlap, changes are totally ordered and
+//! every read sees the latest one.
 //!
 //! ```text
-//!   home                                     owners
-//!    │  prepare(ballot) ─────────────────────▶│ promise: nothing older is accepted from here on
-//!    │◀──────────────────────── their records │      a home that was the last to change the key leaves this out
-//!    │  the greatest record, changed          │
-//!    │  accept(record) ──────────────────────▶│ keep it, unless something newer was promised
+//!   proposer                                 owners
+//!    │  prepare(ballot) ─────────────────────▶│ promise to reject lower ballots
+//!    │◀──────────────────────── their records │      skipped if this proposer made the last change
+//!    │  change the newest record          │
+//!    │  accept(record) ──────────────────────▶│ store it, unless a higher ballot was promised
 //!    │◀─────────────────────────── "accepted" │
 //!    ▼  a majority: answer
 //! ```
 //!
-//! | what | who | where |
+//! | Types | Purpose | File |
 //! |---|---|---|
-//! | [`Ballot`], [`Stamp`] | the order of everything | `ballot.rs` |
-//! | [`Record`], [`Request`], [`Outcome`] | what is kept, wanted and answered; each request counts once | `record.rs`, `request.rs` |
-//! | [`Acceptor`] | an owner: what it has promised and accepted | `acceptor.rs` |
-//! | [`Home`], [`Promises`] | the node that changes a key | `home.rs` |
-//! | [`Reading`] | a read: the same from a majority, or it is brought there first | `reading.rs` |
-//! | [`Phase`], [`Intent`] | several keys changed as one | `transaction.rs` |
-//! | [`LockNumber`] | fencing tokens, and which lock they are from | `token.rs` |
-//! | [`Majority`], [`Recovery`] | enough owners, in both sets while the partition moves; enough others for one that has lost its memory | `majority.rs` |
+//! | [`Ballot`], [`Stamp`] | ordering of proposals and records | `ballot.rs` |
+//! | [`RegisterRecord`] | the stored value and deduplication history | `record.rs` |
+//! | [`ChangeRequest`], [`ChangeOutcome`] | idempotent requests and their results | `request.rs` |
+//! | [`Acceptor`] | an owner's promise and accepted record | `acceptor.rs` |
+//! | [`Proposer`], [`Promises`] | the node that changes a key | `proposer.rs` |
+//! | [`PaxosRead`] | linearizable reads with write-back | `reading.rs` |
+//! | [`TransactionPhase`], [`Intent`] | multi-key transactions | `transaction.rs` |
+//! | [`LockNumber`] | fencing tokens | `token.rs` |
+//! | [`Majority`], [`AcceptorRecovery`] | joint and recovery quorums | `majority.rs` |
 //!
-//! **Not here**: messages, disks, time. Whoever drives these types has to keep four promises, and `tests/histories` breaks each of them to see that it
-//! matters. An owner answers after the commit that holds what it says. No two starts of a node have the same number. The home
-//! looks at its own promise in the same breath in which it makes the next record. And *not applied* is said only of a request for which no
-//! `accept` was ever sent by anybody.
+//! The caller (`node/src/strong`) provides messaging, storage and time. It must follow four rules,
+//! each of which the `histories` tests violate to show that it is necessary:
 //!
-//! Nodes drive it in `node/src/strong`.
+//! - An owner responds only after its state has been committed to disk.
+//! - Every start of a node uses a different start number.
+//! - The proposer checks its own promise and creates the next record atomically.
+//! - A request is reported as *not applied* only if no node ever sent an `accept` for it.
 //!
 //! ```
 //! use atoll_ring::{Epoch, NodeId, Owners};
-//! use atoll_paxos::{Acceptor, Change, Condition, Home, Majority, Outcome, Plan, Promises, Record, Request, Verdict};
+//! use atoll_paxos::{Acceptor, ValueChange, ChangeCondition, Proposer, Majority, ChangeOutcome, ProposalPlan, Promises, RegisterRecord, ChangeRequest, MajorityVerdict};
 //!
 //! let ids = [NodeId(1), NodeId(2), NodeId(3)];
 //! let mut owners: [Acceptor; 3] = Default::default();
 //!
-//! // n1 has not changed the key before, so it asks a majority first
-//! let Plan::Prepare(ballot) = Home::plan(&owners[0], owners[0].promised(), Epoch(1), ids[0], 0) else { panic!() };
-//! let mut promises = Promises::of(Majority::among(Owners::One(&ids)), Record::default());
+//! // n1 has not changed the key before, so it starts with a prepare round
+//! let ProposalPlan::Prepare(ballot) = Proposer::plan(&owners[0], owners[0].promised(), Epoch(1), ids[0], 0) else { panic!() };
+//! let mut properties = Promises::new(Majority::new(Owners::One(&ids)), RegisterRecord::default());
 //! for n in [0, 1] {
-//!     promises.promised(ids[n], owners[n].prepare(ballot).expect("nothing else was promised"));
+//!     properties.promised(ids[n], owners[n].prepare(ballot).expect("nothing else was promised"));
 //! }
-//! assert_eq!(promises.verdict(), Verdict::Won);
+//! assert_eq!(properties.verdict(), MajorityVerdict::Reached);
 //!
-//! // a seat is booked if nobody has it
-//! let request = Request::new(77, 0, Condition::Absent, Change::Put("ann".into()));
-//! let (record, outcomes) = Home::default().next(ballot, promises.base(), &[request], 0);
-//! let mut accepted = Majority::among(Owners::One(&ids));
+//! // write the value only if the key is absent
+//! let request = ChangeRequest::new(77, 0, ChangeCondition::Absent, ValueChange::Put("ann".into()));
+//! let (record, outcomes) = Proposer::default().next(ballot, properties.base(), &[request], 0);
+//! let mut accepted = Majority::new(Owners::One(&ids));
 //! for n in [0, 1] {
 //!     owners[n].accept(&record).expect("nothing else was promised");
 //!     accepted.agree(ids[n]);
 //! }
-//! assert_eq!(accepted.verdict(), Verdict::Won);
-//! assert_eq!(outcomes, [Ok(Outcome::Done { revision: 1, before: 0, sum: None })]);
+//! assert_eq!(accepted.verdict(), MajorityVerdict::Reached);
+//! assert_eq!(outcomes, [Ok(ChangeOutcome::Done { revision: 1, before: 0, sum: None })]);
 //! ```
 
 mod acceptor;
 mod ballot;
-mod home;
 mod majority;
+mod proposer;
 mod reading;
 mod record;
 mod request;
 mod token;
 mod transaction;
 
-pub use acceptor::{Acceptor, Refused, Stamped};
+pub use acceptor::{Acceptor, BallotRejected, Stamped};
 pub use ballot::{Ballot, Stamp};
-pub use home::{Home, Memory, Plan, Promises};
-pub use majority::{Majority, Recovery, Verdict};
-pub use reading::{Reading, Step};
-pub use record::{Glance, Record};
-pub use request::{Change, Condition, Outcome, Phase, Request, Unanswerable};
+pub use majority::{AcceptorRecovery, Majority, MajorityVerdict};
+pub use proposer::{DedupLimits, Promises, ProposalPlan, Proposer};
+pub use reading::{PaxosRead, ReadStep};
+pub use record::{RecordHeader, RegisterRecord};
+pub use request::{
+    ChangeCondition, ChangeOutcome, ChangeRequest, ProposalError, TransactionPhase, ValueChange,
+};
 pub use token::LockNumber;
-pub use transaction::{Committed, Intent, Standing};
+pub use transaction::{CommittedTransaction, Intent, TransactionStatus};

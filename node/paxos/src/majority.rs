@@ -1,10 +1,11 @@
-//! Whether enough owners have agreed.
+//! Majority quorums for consensus and recovery.
 
-use atoll_ring::{NodeId, OwnerSet, Owners};
+use atoll_ring::{NodeId, OwnerSet, PartitionOwners};
 use smallvec::SmallVec;
 
-/// The answers to one question. While the partition moves more than half of the old owners are needed and more than half of the new
-/// ones. One majority over both together can miss what the old owners decided.
+/// The votes on one request. While the partition moves, separate majorities of the old and the new
+/// owners are required, because one majority of their union could miss a decision of the old
+/// owners.
 #[derive(Clone, Debug)]
 pub struct Majority {
     sets: SmallVec<[OwnerSet; 1]>,
@@ -12,95 +13,97 @@ pub struct Majority {
     refused: OwnerSet,
 }
 
-/// How a question stands.
+/// The state of a majority quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// It depends on who is still silent.
+pub enum MajorityVerdict {
+    /// The result depends on outstanding responses.
     Pending,
-    /// Enough have agreed.
-    Won,
-    /// Too many have refused.
-    Lost,
+    /// A majority has agreed.
+    Reached,
+    /// A majority is no longer possible.
+    Failed,
 }
 
 impl Majority {
-    /// Nobody has answered yet.
+    /// Starts a vote among `owners`.
     #[must_use]
-    pub fn among(owners: Owners<'_>) -> Majority {
+    pub fn new(owners: PartitionOwners<'_>) -> Majority {
         Majority { sets: owners.sets(), agreed: OwnerSet::new(), refused: OwnerSet::new() }
     }
 
-    /// An owner agrees. It counts once, and not if it has refused before.
-    pub fn agree(&mut self, owner: NodeId) -> Verdict {
+    /// Records an owner's agreement. Only an owner's first vote counts.
+    pub fn agree(&mut self, owner: NodeId) -> MajorityVerdict {
         if !self.refused.contains(&owner) && !self.agreed.contains(&owner) {
             self.agreed.push(owner);
         }
         self.verdict()
     }
 
-    /// Nothing will come of this owner.
-    pub fn refuse(&mut self, owner: NodeId) -> Verdict {
+    /// Records an owner's refusal or failure.
+    pub fn refuse(&mut self, owner: NodeId) -> MajorityVerdict {
         if !self.refused.contains(&owner) && !self.agreed.contains(&owner) {
             self.refused.push(owner);
         }
         self.verdict()
     }
 
-    /// Whether this owner has agreed.
+    /// Returns true if this owner has agreed.
     #[must_use]
     pub fn has(&self, owner: NodeId) -> bool {
         self.agreed.contains(&owner)
     }
 
-    /// How it stands.
+    /// Returns the state of the quorum.
     #[must_use]
-    pub fn verdict(&self) -> Verdict {
+    pub fn verdict(&self) -> MajorityVerdict {
         let count = |set: &OwnerSet, in_set: &OwnerSet| {
             set.iter().filter(|owner| in_set.contains(owner)).count()
         };
-        let is_won = |set: &OwnerSet| 2 * count(set, &self.agreed) > set.len();
-        let is_lost = |set: &OwnerSet| 2 * (set.len() - count(set, &self.refused)) <= set.len();
+        let is_reached = |set: &OwnerSet| 2 * count(set, &self.agreed) > set.len();
+        let has_failed = |set: &OwnerSet| 2 * (set.len() - count(set, &self.refused)) <= set.len();
         match () {
-            () if self.sets.iter().any(is_lost) => Verdict::Lost,
-            () if self.sets.iter().all(is_won) => Verdict::Won,
-            () => Verdict::Pending,
+            () if self.sets.iter().any(has_failed) => MajorityVerdict::Failed,
+            () if self.sets.iter().all(is_reached) => MajorityVerdict::Reached,
+            () => MajorityVerdict::Pending,
         }
     }
 }
 
-/// Whom an owner has asked that has lost its memory.
+/// The progress of an owner that is recovering from data loss.
 ///
-/// It may have been part of any majority. So it says nothing before it has copied from so many others that each majority has one of them.
+/// The owner may have been part of any majority, so it must not vote until it has copied from
+/// enough other owners to intersect every majority.
 #[derive(Clone, Debug)]
-pub struct Recovery {
-    /// The other owners, in each set that it is in.
+pub struct AcceptorRecovery {
+    /// The other owners of each set that contains this owner.
     others: SmallVec<[OwnerSet; 1]>,
-    asked: OwnerSet,
+    sources: OwnerSet,
 }
 
-impl Recovery {
-    /// Nobody was asked yet. Begun anew with every era: only answers of owners that know the present one count.
+impl AcceptorRecovery {
+    /// Starts recovery. It must restart in each partition epoch, because only responses from owners
+    /// in the current epoch count.
     #[must_use]
-    pub fn of(owner: NodeId, owners: Owners<'_>) -> Recovery {
+    pub fn new(owner: NodeId, owners: PartitionOwners<'_>) -> AcceptorRecovery {
         let sets = owners.sets().into_iter().filter(|set| set.contains(&owner));
         let others = sets.map(|set| set.into_iter().filter(|other| *other != owner).collect());
-        Recovery { others: others.collect(), asked: OwnerSet::new() }
+        AcceptorRecovery { others: others.collect(), sources: OwnerSet::new() }
     }
 
-    /// What another owner has was copied, or it will never come back.
+    /// Records that another owner's data was copied, or that the owner is permanently lost.
     pub fn copied(&mut self, from: NodeId) {
-        if !self.asked.contains(&from) {
-            self.asked.push(from);
+        if !self.sources.contains(&from) {
+            self.sources.push(from);
         }
     }
 
-    /// Whether it may speak again.
+    /// Returns true if the owner may vote again.
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.others.iter().all(|others| {
             let majority = others.len().div_ceil(2) + 1;
             let needed = others.len() + 1 - majority + 1;
-            others.iter().filter(|other| self.asked.contains(other)).count() >= needed
+            others.iter().filter(|other| self.sources.contains(other)).count() >= needed
         })
     }
 }

@@ -1,100 +1,103 @@
-//! A read: any node asks the owners what they have.
+//! Linearizable reads, which any node can coordinate.
 //!
-//! If a majority has the same record, that is the answer. If not, a change is under way, or its home has died in the midst of it: the newest
-//! record is then brought to a majority, as it is, before anybody is told of it. Otherwise the next reader could miss it. (Attiya, Bar-Noy, Dolev, *Sharing Memory Robustly
-//! in Message-Passing Systems*, 1995.)
+//! If a majority has the newest record, it is the result. Otherwise a change is in progress or its
+//! proposer has failed, and the record is first written back to a majority so that the next read
+//! cannot miss it (Attiya, Bar-Noy and Dolev, *Sharing Memory Robustly in Message-Passing Systems*,
+//! 1995).
 
-use atoll_ring::{NodeId, Owners};
+use atoll_ring::{NodeId, PartitionOwners};
 
-use crate::{Majority, Record, Stamped, Verdict};
+use crate::{Majority, MajorityVerdict, RegisterRecord, Stamped};
 
-/// A read under way.
+/// The state of a read in progress.
 #[derive(Clone, Debug)]
-pub struct Reading<R = Record> {
-    nobody: Majority,
+pub struct PaxosRead<R = RegisterRecord> {
+    empty: Majority,
     answered: Majority,
-    /// Who has the newest record that was seen.
+    /// The owners that have the newest record seen so far.
     holders: Majority,
     newest: R,
-    /// That record is on its way to others.
+    /// True once the write-back has started.
     is_completing: bool,
 }
 
-/// What to do next.
+/// The next action of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step<R = Record> {
-    /// Wait for more answers.
+pub enum ReadStep<R = RegisterRecord> {
+    /// Wait for more responses.
     Wait,
-    /// This is the answer.
+    /// Return this record.
     Answer(R),
-    /// Ask all owners that do not have this record to accept it.
+    /// Send this record to all owners that lack it, for acceptance.
     Complete(R),
-    /// Too many refuse: read again.
-    Again,
+    /// Too many owners refused. Restart the read.
+    Retry,
 }
 
-impl<R: Stamped> Reading<R> {
-    /// Nobody has answered yet. `oldest` is what owners have that have accepted nothing.
+impl<R: Stamped> PaxosRead<R> {
+    /// Starts a read. `oldest` is the record of an owner that has accepted nothing.
     #[must_use]
-    pub fn among(owners: Owners<'_>, oldest: R) -> Self {
-        let nobody = Majority::among(owners);
-        let (answered, holders) = (nobody.clone(), nobody.clone());
-        Reading { nobody, answered, holders, newest: oldest, is_completing: false }
+    pub fn new(owners: PartitionOwners<'_>, oldest: R) -> Self {
+        let empty = Majority::new(owners);
+        let (answered, holders) = (empty.clone(), empty.clone());
+        PaxosRead { empty, answered, holders, newest: oldest, is_completing: false }
     }
 
-    /// An owner has this record, on its disk.
-    pub fn heard(&mut self, owner: NodeId, record: &R) -> Step<R> {
+    /// Counts an owner that has durably accepted this record.
+    pub fn on_record(&mut self, owner: NodeId, record: &R) -> ReadStep<R> {
         self.count(owner, record, true)
     }
 
     /// Counts an owner that holds this record only as a copy; see [`crate::Acceptor::recover`].
-    pub fn heard_copy(&mut self, owner: NodeId, record: &R) -> Step<R> {
+    pub fn on_copy(&mut self, owner: NodeId, record: &R) -> ReadStep<R> {
         self.count(owner, record, false)
     }
 
-    fn count(&mut self, owner: NodeId, record: &R, is_accepted: bool) -> Step<R> {
+    fn count(&mut self, owner: NodeId, record: &R, is_accepted: bool) -> ReadStep<R> {
         if self.is_completing {
-            return Step::Wait; // it was asked to accept by now
+            return ReadStep::Wait; // the write-back has already been sent
         }
         if record.stamp() > self.newest.stamp() {
             self.newest = record.clone();
-            self.holders = self.nobody.clone();
+            self.holders = self.empty.clone();
         }
         if is_accepted && record.stamp() == self.newest.stamp() {
             self.holders.agree(owner);
         }
         match (self.answered.agree(owner), self.holders.verdict()) {
-            (Verdict::Won, Verdict::Won) => Step::Answer(self.newest.clone()),
-            (Verdict::Won, _) => {
-                self.is_completing = true;
-                Step::Complete(self.newest.clone())
+            (MajorityVerdict::Reached, MajorityVerdict::Reached) => {
+                ReadStep::Answer(self.newest.clone())
             }
-            (Verdict::Lost, _) => Step::Again,
-            (Verdict::Pending, _) => Step::Wait,
+            (MajorityVerdict::Reached, _) => {
+                self.is_completing = true;
+                ReadStep::Complete(self.newest.clone())
+            }
+            (MajorityVerdict::Failed, _) => ReadStep::Retry,
+            (MajorityVerdict::Pending, _) => ReadStep::Wait,
         }
     }
 
-    /// Whether this owner is known to have the newest record.
+    /// Returns true if this owner is known to have the newest record.
     #[must_use]
     pub fn holds(&self, owner: NodeId) -> bool {
         self.holders.has(owner)
     }
 
-    /// An owner has accepted the record.
-    pub fn accepted(&mut self, owner: NodeId) -> Step<R> {
+    /// Counts an owner that has accepted the write-back.
+    pub fn accepted(&mut self, owner: NodeId) -> ReadStep<R> {
         match self.holders.agree(owner) {
-            Verdict::Won => Step::Answer(self.newest.clone()),
-            Verdict::Lost => Step::Again,
-            Verdict::Pending => Step::Wait,
+            MajorityVerdict::Reached => ReadStep::Answer(self.newest.clone()),
+            MajorityVerdict::Failed => ReadStep::Retry,
+            MajorityVerdict::Pending => ReadStep::Wait,
         }
     }
 
-    /// An owner has no answer, or does not accept the record.
-    pub fn refused(&mut self, owner: NodeId) -> Step<R> {
+    /// Counts an owner that failed to respond or rejected the write-back.
+    pub fn refused(&mut self, owner: NodeId) -> ReadStep<R> {
         let majority = if self.is_completing { &mut self.holders } else { &mut self.answered };
         match majority.refuse(owner) {
-            Verdict::Lost => Step::Again,
-            Verdict::Won | Verdict::Pending => Step::Wait,
+            MajorityVerdict::Failed => ReadStep::Retry,
+            MajorityVerdict::Reached | MajorityVerdict::Pending => ReadStep::Wait,
         }
     }
 }

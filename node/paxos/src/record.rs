@@ -1,4 +1,4 @@
-//! What an owner keeps of a key.
+//! The record that an owner stores for a strong key.
 
 use std::collections::VecDeque;
 
@@ -6,200 +6,238 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Ballot, Change, Condition, LockNumber, Outcome, Request, Stamp, transaction::Transactions,
+    Ballot, ChangeCondition, ChangeOutcome, ChangeRequest, LockNumber, Stamp, ValueChange,
+    transaction::Transactions,
 };
 
-/// The value of a key, and what was done to it lately.
+/// The value of a strong key and the history of its recent operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
-    /// Its age.
+pub struct RegisterRecord {
+    /// The version of the record.
     pub stamp: Stamp,
-    /// The step at which the value last changed; it rises, with jumps. 0: there never was one.
+    /// The step at which the value last changed, or 0 if it never had one. Revisions increase but
+    /// may skip numbers.
     pub revision: u64,
-    /// The revision before that one; 0: there was none.
+    /// The previous revision, or 0 if there was none.
     pub before: u64,
-    /// The value; none if it was deleted.
+    /// The value, or `None` if it was deleted.
     pub value: Option<Bytes>,
-    /// The greatest token of a lock that was shown to the key; 0: there was none.
+    /// The highest fencing token presented to the key, or 0 if there was none.
     pub token: u64,
-    /// The last operations, oldest first: each with its step and what came of it.
-    remembered: VecDeque<(u128, u64, Outcome)>,
-    /// The greatest step of an operation that is no longer among them.
+    /// The ID, step and outcome of recent operations, oldest first.
+    remembered: VecDeque<(u128, u64, ChangeOutcome)>,
+    /// The highest step of an operation evicted from `remembered`.
     forgotten: u64,
     pub(crate) transactions: Transactions,
 }
 
-/// What a reader has to know of a record beside its value and revision.
+/// The metadata that a reader needs in addition to the value and revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Glance {
-    /// The revision before the present one.
+pub struct RecordHeader {
+    /// The previous revision.
     pub before: u64,
-    /// Whether a transaction holds the key.
+    /// True if the key has a transaction intent.
     pub is_held: bool,
 }
 
-impl Record {
-    /// The last operations, oldest first: each with its step and what came of it.
-    pub fn remembered(&self) -> impl Iterator<Item = &(u128, u64, Outcome)> {
+impl RegisterRecord {
+    /// Returns the ID, step and outcome of recent operations, oldest first.
+    pub fn remembered(&self) -> impl Iterator<Item = &(u128, u64, ChangeOutcome)> {
         self.remembered.iter()
     }
 
-    /// The greatest step of an operation that may have been forgotten.
+    /// Returns the highest step of an operation that may have been evicted.
     #[must_use]
     pub fn forgotten(&self) -> u64 {
         self.forgotten
     }
 
-    /// What is remembered of operations, in bytes.
+    /// Encodes the operation history.
     ///
     /// ```text
-    ///   greatest step that may be forgotten | operations, oldest first: id, 16 bytes | step | what came of it
+    ///   highest evicted step | operations, oldest first: ID, 16 bytes | step | outcome
     ///   previous revision | greatest token and transactions, unless both are empty
     /// ```
-    /// Steps are given as what is added to the one before, and revisions as how far they lie behind the step: an operation takes about
-    /// twenty bytes.
+    /// Steps are delta-encoded and revisions are relative to their step, so an operation takes
+    /// about twenty bytes.
     ///
     /// # Panics
-    /// Never: what is written is plain data.
+    /// Never, because the data is always serializable.
     #[must_use]
     pub fn operations(&self) -> Vec<u8> {
         let mut last = self.forgotten;
-        let kept = self.remembered.iter().map(|(id, step, outcome)| {
-            let came = match *outcome {
-                Outcome::Done { before, sum: None, .. } => Came::Done(step - before),
-                Outcome::Done { before, sum: Some(sum), .. } => Came::Sum(step - before, sum),
-                Outcome::NotMet { revision } => Came::NotMet(step - revision),
-                Outcome::NoNumber { revision } => Came::NoNumber(step - revision),
-                Outcome::Kept { revision } => Came::Kept(step - revision),
-                Outcome::Outdated { token } => Came::Outdated(token),
+        let entries = self.remembered.iter().map(|(id, step, outcome)| {
+            let stored = match *outcome {
+                ChangeOutcome::Done { before, sum: None, .. } => StoredOutcome::Done(step - before),
+                ChangeOutcome::Done { before, sum: Some(sum), .. } => {
+                    StoredOutcome::Sum(step - before, sum)
+                }
+                ChangeOutcome::NotMet { revision } => StoredOutcome::NotMet(step - revision),
+                ChangeOutcome::NotNumeric { revision } => {
+                    StoredOutcome::NotNumeric(step - revision)
+                }
+                ChangeOutcome::Unchanged { revision } => StoredOutcome::Unchanged(step - revision),
+                ChangeOutcome::Outdated { token } => StoredOutcome::Outdated(token),
             };
-            Kept { id: id.to_be_bytes(), after: step - std::mem::replace(&mut last, *step), came }
+            StoredOperation {
+                id: id.to_be_bytes(),
+                after: step - std::mem::replace(&mut last, *step),
+                stored,
+            }
         });
-        let kept = (self.forgotten, kept.collect::<Vec<_>>(), self.before);
+        let history = (self.forgotten, entries.collect::<Vec<_>>(), self.before);
         let bytes = if self.token == 0 && self.transactions == Transactions::default() {
-            postcard::to_stdvec(&kept)
+            postcard::to_stdvec(&history)
         } else {
-            postcard::to_stdvec(&(kept, self.token, &self.transactions))
+            postcard::to_stdvec(&(history, self.token, &self.transactions))
         };
         bytes.expect("plain data")
     }
 
-    /// What a reader has to know, as it lies in what is remembered.
+    /// Extracts the header from an encoded operation history.
     #[must_use]
-    pub fn glance(operations: &[u8]) -> Glance {
-        let Some(Remembered { before, transactions, .. }) = read(operations) else {
-            return Glance::default();
+    pub fn header(operations: &[u8]) -> RecordHeader {
+        let Some(DecodedHistory { before, transactions, .. }) = decode_history(operations) else {
+            return RecordHeader::default();
         };
-        Glance { before, is_held: transactions.intent.is_some() }
+        RecordHeader { before, is_held: transactions.intent.is_some() }
     }
 
-    /// A record of its parts, as they were kept; `None` if these bytes remember nothing that can be.
+    /// Rebuilds a record from its stored parts. Returns `None` if the operation history is
+    /// malformed.
     #[must_use]
-    pub fn of_parts(
+    pub fn from_parts(
         stamp: Stamp,
         revision: u64,
         value: Option<Bytes>,
         operations: &[u8],
-    ) -> Option<Record> {
-        let Remembered { forgotten, kept, before, token, transactions } = read(operations)?;
-        let (mut last, mut remembered) = (forgotten, VecDeque::with_capacity(kept.len() + 1));
-        for Kept { id, after, came } in kept {
+    ) -> Option<RegisterRecord> {
+        let DecodedHistory { forgotten, entries, before, token, transactions } =
+            decode_history(operations)?;
+        let (mut last, mut remembered) = (forgotten, VecDeque::with_capacity(entries.len() + 1));
+        for StoredOperation { id, after, stored } in entries {
             let step = last.checked_add(after)?;
             last = step;
-            let outcome = match came {
-                Came::Done(ago) => {
-                    Outcome::Done { revision: step, before: step.checked_sub(ago)?, sum: None }
-                }
-                Came::Sum(ago, sum) => {
+            let outcome = match stored {
+                StoredOutcome::Done(ago) => ChangeOutcome::Done {
+                    revision: step,
+                    before: step.checked_sub(ago)?,
+                    sum: None,
+                },
+                StoredOutcome::Sum(ago, sum) => {
                     let before = step.checked_sub(ago)?;
-                    Outcome::Done { revision: step, before, sum: Some(sum) }
+                    ChangeOutcome::Done { revision: step, before, sum: Some(sum) }
                 }
-                Came::NotMet(ago) => Outcome::NotMet { revision: step.checked_sub(ago)? },
-                Came::NoNumber(ago) => Outcome::NoNumber { revision: step.checked_sub(ago)? },
-                Came::Kept(ago) => Outcome::Kept { revision: step.checked_sub(ago)? },
-                Came::Outdated(token) => Outcome::Outdated { token },
+                StoredOutcome::NotMet(ago) => {
+                    ChangeOutcome::NotMet { revision: step.checked_sub(ago)? }
+                }
+                StoredOutcome::NotNumeric(ago) => {
+                    ChangeOutcome::NotNumeric { revision: step.checked_sub(ago)? }
+                }
+                StoredOutcome::Unchanged(ago) => {
+                    ChangeOutcome::Unchanged { revision: step.checked_sub(ago)? }
+                }
+                StoredOutcome::Outdated(token) => ChangeOutcome::Outdated { token },
             };
             remembered.push_back((u128::from_be_bytes(id), step, outcome));
         }
-        Some(Record { stamp, revision, before, value, token, remembered, forgotten, transactions })
+        Some(RegisterRecord {
+            stamp,
+            revision,
+            before,
+            value,
+            token,
+            remembered,
+            forgotten,
+            transactions,
+        })
     }
 
-    /// The same under another ballot.
+    /// Returns the same record with another ballot.
     #[must_use]
-    pub(crate) fn under(mut self, ballot: Ballot) -> Record {
+    pub(crate) fn with_ballot(mut self, ballot: Ballot) -> RegisterRecord {
         self.stamp.ballot = ballot;
         self
     }
 
-    /// Does what a request wants, as the next step, which is above `heard`: what node and client have heard of.
+    /// Applies a request as the next step, which is above both `max_step` and the client's `since`.
     ///
-    /// A condition that is not met takes a step as well, and is remembered: if the value is removed later, a late copy of the request must not
-    /// find the condition met. Only an older revision, or token, can never be met again.
-    pub(crate) fn apply(&mut self, request: &Request, heard: u64) -> Outcome {
-        let heard = heard.max(request.since);
-        let (outcome, value) = self.judge(request, self.next_step(heard));
-        let is_for_ever = match outcome {
-            Outcome::Outdated { .. } => true,
-            Outcome::NotMet { .. } => matches!(request.condition, Condition::Revision(_)),
+    /// A failed condition also takes a step and is recorded, so that a late duplicate cannot
+    /// succeed after the value has changed. The exceptions are outdated revisions and tokens, which
+    /// can never match again.
+    pub(crate) fn apply(&mut self, request: &ChangeRequest, max_step: u64) -> ChangeOutcome {
+        let max_step = max_step.max(request.since);
+        let (outcome, value) = self.evaluate(request, self.next_step(max_step));
+        let is_permanent = match outcome {
+            ChangeOutcome::Outdated { .. } => true,
+            ChangeOutcome::NotMet { .. } => {
+                matches!(request.condition, ChangeCondition::Revision(_))
+            }
             _ => false,
         };
-        if is_for_ever {
-            self.see_token(request.token, heard);
+        if is_permanent {
+            self.observe_token(request.token, max_step);
             return outcome;
         }
-        let step = self.take_step(heard);
-        self.keep_token(request.token);
+        let step = self.take_step(max_step);
+        self.raise_token(request.token);
         self.change(value, outcome);
         self.remembered.push_back((request.id, step, outcome));
         outcome
     }
 
-    /// Puts a value in place, if there is one.
-    pub(crate) fn change(&mut self, value: Option<Option<Bytes>>, outcome: Outcome) {
-        if let (Some(value), Outcome::Done { revision, .. }) = (value, outcome) {
+    /// Stores the new value if the outcome is a successful change.
+    pub(crate) fn change(&mut self, value: Option<Option<Bytes>>, outcome: ChangeOutcome) {
+        if let (Some(value), ChangeOutcome::Done { revision, .. }) = (value, outcome) {
             (self.value, self.before, self.revision) = (value, self.revision, revision);
         }
     }
 
-    /// What comes of a request if this is its step, and the value that it makes, if it makes one.
-    pub(crate) fn judge(&self, request: &Request, step: u64) -> (Outcome, Option<Option<Bytes>>) {
+    /// Returns the outcome of a request at this step, and the new value if it changes.
+    pub(crate) fn evaluate(
+        &self,
+        request: &ChangeRequest,
+        step: u64,
+    ) -> (ChangeOutcome, Option<Option<Bytes>>) {
         let (revision, token) = (self.revision, self.token);
         if request.token != 0
             && (request.token < token || LockNumber::differs(request.token, token))
         {
-            return (Outcome::Outdated { token }, None);
+            return (ChangeOutcome::Outdated { token }, None);
         }
         let is_met = match request.condition {
-            Condition::None => true,
-            Condition::Revision(wanted) => wanted == revision,
-            Condition::Absent => self.value.is_none(),
-            Condition::Value(_) => self
+            ChangeCondition::None => true,
+            ChangeCondition::Revision(wanted) => wanted == revision,
+            ChangeCondition::Absent => self.value.is_none(),
+            ChangeCondition::Value(_) => self
                 .value
                 .as_ref()
-                .is_some_and(|value| Condition::value(value) == request.condition),
-            Condition::AtLeast(least) => self.number().is_some_and(|number| number >= least),
-            // Only `Condition::at_floor` can evaluate these.
-            Condition::AtLeastFloor | Condition::UnusedSince(_) => false,
+                .is_some_and(|value| ChangeCondition::value(value) == request.condition),
+            ChangeCondition::AtLeast(least) => self.number().is_some_and(|number| number >= least),
+            // Only `ChangeCondition::with_min_revision` can evaluate these.
+            ChangeCondition::AtLeastMinRevision | ChangeCondition::UnusedSince(_) => false,
         };
-        match self.after(&request.change) {
-            _ if !is_met => (Outcome::NotMet { revision }, None),
-            _ if request.change == Change::Keep => (Outcome::Kept { revision }, None),
-            None => (Outcome::NoNumber { revision }, None),
+        match self.changed_value(&request.change) {
+            _ if !is_met => (ChangeOutcome::NotMet { revision }, None),
+            _ if request.change == ValueChange::Keep => {
+                (ChangeOutcome::Unchanged { revision }, None)
+            }
+            None => (ChangeOutcome::NotNumeric { revision }, None),
             Some((value, sum)) => {
-                (Outcome::Done { revision: step, before: revision, sum }, Some(value))
+                (ChangeOutcome::Done { revision: step, before: revision, sum }, Some(value))
             }
         }
     }
 
-    /// Keeps a token that came with something that was refused: whoever comes with an older one has lost the lock.
-    pub(crate) fn see_token(&mut self, token: u64, heard: u64) {
-        if self.keep_token(token) {
-            self.take_step(heard);
+    /// Records the token of a rejected request, so that holders of older tokens are still fenced.
+    pub(crate) fn observe_token(&mut self, token: u64, max_step: u64) {
+        if self.raise_token(token) {
+            self.take_step(max_step);
         }
     }
 
-    /// Keeps a greater token, unless it is from another lock. Whether it was kept.
-    pub(crate) fn keep_token(&mut self, token: u64) -> bool {
+    /// Stores a higher token unless it belongs to another lock. Returns true if it was stored.
+    pub(crate) fn raise_token(&mut self, token: u64) -> bool {
         let is_newer = token > self.token && !LockNumber::differs(token, self.token);
         if is_newer {
             self.token = token;
@@ -207,19 +245,19 @@ impl Record {
         is_newer
     }
 
-    /// The number of the next operation: above all that anybody has heard of.
-    pub(crate) fn next_step(&self, heard: u64) -> u64 {
-        self.stamp.step.max(heard) + 1
+    /// Returns the step of the next operation, which is above every known step.
+    pub(crate) fn next_step(&self, max_step: u64) -> u64 {
+        self.stamp.step.max(max_step) + 1
     }
 
-    /// Whatever changes a record takes a step: two that are as old as each other are the same.
-    pub(crate) fn take_step(&mut self, heard: u64) -> u64 {
-        self.stamp.step = self.next_step(heard);
+    /// Advances the step. Every modification must do so, because equal stamps imply equal records.
+    pub(crate) fn take_step(&mut self, max_step: u64) -> u64 {
+        self.stamp.step = self.next_step(max_step);
         self.stamp.step
     }
 
-    /// Forgets the oldest operation if there are more than this, and gives it.
-    pub(crate) fn forget(&mut self, remembered_max: usize) -> Option<(u128, u64, Outcome)> {
+    /// Evicts and returns the oldest operation if there are more than `remembered_max`.
+    pub(crate) fn forget(&mut self, remembered_max: usize) -> Option<(u128, u64, ChangeOutcome)> {
         if self.remembered.len() <= remembered_max {
             return None;
         }
@@ -228,7 +266,7 @@ impl Record {
         Some(oldest)
     }
 
-    /// The value as a number, if it is one.
+    /// Parses the value as a number. An absent value is 0.
     fn number(&self) -> Option<i64> {
         match &self.value {
             None => Some(0),
@@ -236,13 +274,14 @@ impl Record {
         }
     }
 
-    /// The value that a change makes, and the sum if it adds; `None` if it cannot.
-    fn after(&self, change: &Change) -> Option<(Option<Bytes>, Option<i64>)> {
+    /// Returns the value after a change, and the sum for an addition. Returns `None` if the change
+    /// produces no value.
+    fn changed_value(&self, change: &ValueChange) -> Option<(Option<Bytes>, Option<i64>)> {
         match change {
-            Change::Keep => None,
-            Change::Put(value) => Some((Some(value.clone()), None)),
-            Change::Delete => Some((None, None)),
-            Change::Add(by) => {
+            ValueChange::Keep => None,
+            ValueChange::Put(value) => Some((Some(value.clone()), None)),
+            ValueChange::Delete => Some((None, None)),
+            ValueChange::Add(by) => {
                 let sum = self.number()?.checked_add(*by)?;
                 Some((Some(sum.to_string().into()), Some(sum)))
             }
@@ -250,39 +289,39 @@ impl Record {
     }
 }
 
-/// What [`Record::operations`] has written.
+/// The decoded output of [`RegisterRecord::operations`].
 #[derive(Default)]
-struct Remembered {
+struct DecodedHistory {
     forgotten: u64,
-    kept: Vec<Kept>,
+    entries: Vec<StoredOperation>,
     before: u64,
     token: u64,
     transactions: Transactions,
 }
 
-fn read(operations: &[u8]) -> Option<Remembered> {
-    let ((forgotten, kept, before), rest) = postcard::take_from_bytes(operations).ok()?;
+fn decode_history(operations: &[u8]) -> Option<DecodedHistory> {
+    let ((forgotten, entries, before), rest) = postcard::take_from_bytes(operations).ok()?;
     let (token, transactions) =
         if rest.is_empty() { Default::default() } else { postcard::from_bytes(rest).ok()? };
-    Some(Remembered { forgotten, kept, before, token, transactions })
+    Some(DecodedHistory { forgotten, entries, before, token, transactions })
 }
 
-/// An operation as it is kept.
+/// The stored form of an operation.
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct StoredOperation {
     id: [u8; 16],
     after: u64,
-    came: Came,
+    stored: StoredOutcome,
 }
 
-/// What came of it, with how far the revision before lies behind its step.
+/// The stored form of an outcome, with revisions as distances from its step.
 #[derive(Serialize, Deserialize)]
-enum Came {
+enum StoredOutcome {
     Done(u64),
     Sum(u64, i64),
     NotMet(u64),
-    NoNumber(u64),
-    Kept(u64),
+    NotNumeric(u64),
+    Unchanged(u64),
     Outdated(u64),
 }
 
@@ -290,38 +329,37 @@ enum Came {
 mod tests {
     use super::*;
 
-    /// What comes of some changes, one after the other, and the value after them.
-    fn apply(changes: &[(Condition, Change)]) -> (Vec<Outcome>, Option<String>) {
-        let mut record = Record::default();
+    /// Applies the changes in order, and returns their outcomes and the final value.
+    fn apply(changes: &[(ChangeCondition, ValueChange)]) -> (Vec<ChangeOutcome>, Option<String>) {
+        let mut record = RegisterRecord::default();
         let outcomes = changes.iter().zip(0..).map(|((condition, change), id)| {
             let (condition, change) = (*condition, change.clone());
-            record.apply(&Request::new(id, 0, condition, change), 0)
+            record.apply(&ChangeRequest::new(id, 0, condition, change), 0)
         });
         let outcomes = outcomes.collect();
         let text = |value: Bytes| String::from_utf8(value.to_vec()).expect("text");
         (outcomes, record.value.map(text))
     }
 
-    fn done(revision: u64, before: u64, sum: Option<i64>) -> Outcome {
-        Outcome::Done { revision, before, sum }
+    fn done(revision: u64, before: u64, sum: Option<i64>) -> ChangeOutcome {
+        ChangeOutcome::Done { revision, before, sum }
     }
 
-    /// A condition is met by what is there, and by nothing else. One that is not met changes nothing.
     #[test]
-    fn conditions() {
-        let put = |text: &'static str| Change::Put(text.into());
+    fn change_applies_only_if_its_condition_is_met() {
+        let put = |text: &'static str| ValueChange::Put(text.into());
         let changes = [
-            (Condition::Revision(0), put("a")),
-            (Condition::Absent, put("b")),
-            (Condition::Revision(1), put("c")),
-            (Condition::Revision(1), put("d")),
-            (Condition::value(b"a"), put("e")),
-            (Condition::value(b"c"), Change::Delete),
-            (Condition::Absent, put("f")),
-            (Condition::AtLeast(0), put("g")),
+            (ChangeCondition::Revision(0), put("a")),
+            (ChangeCondition::Absent, put("b")),
+            (ChangeCondition::Revision(1), put("c")),
+            (ChangeCondition::Revision(1), put("d")),
+            (ChangeCondition::value(b"a"), put("e")),
+            (ChangeCondition::value(b"c"), ValueChange::Delete),
+            (ChangeCondition::Absent, put("f")),
+            (ChangeCondition::AtLeast(0), put("g")),
         ];
-        let not_met = |revision| Outcome::NotMet { revision };
-        // a step is taken by all but the revision that is over: 2, 3, -, 4, 5, 6
+        let not_met = |revision| ChangeOutcome::NotMet { revision };
+        // Every request except the one with an outdated revision takes a step: 2, 3, -, 4, 5, 6.
         let expected = [done(1, 0, None), not_met(1), done(3, 1, None), not_met(3), not_met(3)];
         let (outcomes, value) = apply(&changes);
         assert_eq!(outcomes[..5], expected);
@@ -329,52 +367,60 @@ mod tests {
         assert_eq!(value.as_deref(), Some("f"));
     }
 
-    /// What is remembered comes back as it was, in about twenty bytes each.
     #[test]
-    fn operations_come_back() {
-        let mut record = Record::default();
-        let changes =
-            [Change::Put("7".into()), Change::Add(-3), Change::Put("a".into()), Change::Add(1)];
+    fn operation_history_round_trips_in_about_20_bytes_each() {
+        let mut record = RegisterRecord::default();
+        let changes = [
+            ValueChange::Put("7".into()),
+            ValueChange::Add(-3),
+            ValueChange::Put("a".into()),
+            ValueChange::Add(1),
+        ];
         for (change, id) in changes.iter().cycle().take(100).zip(u128::MAX - 100..) {
-            let condition = if id % 5 == 0 { Condition::Absent } else { Condition::None };
-            let request = Request::new(id, 0, condition, change.clone());
+            let condition =
+                if id % 5 == 0 { ChangeCondition::Absent } else { ChangeCondition::None };
+            let request = ChangeRequest::new(id, 0, condition, change.clone());
             record.apply(&request, 1_000_000);
             record.forget(64);
         }
-        let kept = record.operations();
-        assert!(kept.len() < 64 * 22, "{}", kept.len());
-        let Record { stamp, revision, value, .. } = record.clone();
-        assert_eq!(Record::glance(&kept), Glance { before: record.before, is_held: false });
-        assert_eq!(Record::of_parts(stamp, revision, value, &kept), Some(record));
-        assert_eq!(Record::of_parts(stamp, revision, None, &kept[..40]), None);
+        let encoded = record.operations();
+        assert!(encoded.len() < 64 * 22, "{}", encoded.len());
+        let RegisterRecord { stamp, revision, value, .. } = record.clone();
+        assert_eq!(
+            RegisterRecord::header(&encoded),
+            RecordHeader { before: record.before, is_held: false }
+        );
+        assert_eq!(RegisterRecord::from_parts(stamp, revision, value, &encoded), Some(record));
+        assert_eq!(RegisterRecord::from_parts(stamp, revision, None, &encoded[..40]), None);
     }
 
-    /// Whoever comes with a token has shown it, whatever becomes of the rest.
     #[test]
-    fn a_refused_change_leaves_its_token() {
-        let mut record = Record::default();
-        let put = |id, condition, token| Request {
+    fn rejected_change_still_raises_the_fencing_token() {
+        let mut record = RegisterRecord::default();
+        let put = |id, condition, token| ChangeRequest {
             token,
-            ..Request::new(id, 0, condition, Change::Put("a".into()))
+            ..ChangeRequest::new(id, 0, condition, ValueChange::Put("a".into()))
         };
-        let wrong = put(1, Condition::Revision(5), 9);
-        assert_eq!(record.apply(&wrong, 0), Outcome::NotMet { revision: 0 });
-        assert_eq!(record.apply(&put(2, Condition::None, 7), 0), Outcome::Outdated { token: 9 });
-        assert!(record.apply(&put(3, Condition::None, 9), 0).is_done());
+        let wrong = put(1, ChangeCondition::Revision(5), 9);
+        assert_eq!(record.apply(&wrong, 0), ChangeOutcome::NotMet { revision: 0 });
+        assert_eq!(
+            record.apply(&put(2, ChangeCondition::None, 7), 0),
+            ChangeOutcome::Outdated { token: 9 }
+        );
+        assert!(record.apply(&put(3, ChangeCondition::None, 9), 0).is_done());
     }
 
-    /// Each increment says its sum. What is no number stays what it is, and so does one that is too large.
     #[test]
-    fn numbers() {
-        let add = |by| (Condition::None, Change::Add(by));
-        let spend = |by| (Condition::AtLeast(by), Change::Add(-by));
+    fn add_returns_the_sum_and_rejects_non_numbers_and_overflow() {
+        let add = |by| (ChangeCondition::None, ValueChange::Add(by));
+        let spend = |by| (ChangeCondition::AtLeast(by), ValueChange::Add(-by));
         let (outcomes, value) = apply(&[spend(1), add(5), spend(3), spend(3), spend(2)]);
         assert_eq!(outcomes.iter().filter(|outcome| outcome.is_done()).count(), 3);
         assert_eq!(value.as_deref(), Some("0"));
 
-        let put = |text: &'static str| (Condition::None, Change::Put(text.into()));
+        let put = |text: &'static str| (ChangeCondition::None, ValueChange::Put(text.into()));
         let (outcomes, value) = apply(&[add(5), add(-7), add(i64::MIN), put("apples"), add(1)]);
-        let no_number = |revision| Outcome::NoNumber { revision };
+        let no_number = |revision| ChangeOutcome::NotNumeric { revision };
         let expected = [
             done(1, 0, Some(5)),
             done(2, 1, Some(-2)),

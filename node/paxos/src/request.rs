@@ -1,204 +1,224 @@
-//! What somebody wants done to a key, and what came of it.
+//! Requests to change a strong key, and their outcomes.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A change of a key, which counts once however often it is sent.
+/// A request to change a key. It is applied at most once, however often it is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request {
-    /// Who this is: the same when it is sent again. See [`Request::id`].
+pub struct ChangeRequest {
+    /// The request ID, which is the same for every retry. See [`ChangeRequest::id`].
     pub id: u128,
-    /// The greatest step that the client had heard of when it sent the request **first**. Nobody may raise it, not even before the first
-    /// attempt: that may be a late one.
+    /// The highest step that the client had seen when it **first** sent the request. No node may
+    /// raise it, even for what appears to be the first attempt, which may be a delayed one.
     pub since: u64,
-    /// What must be so.
-    pub condition: Condition,
-    /// The token of the lock under which this is asked; 0: there is none. Whoever shows less than the key has seen is refused.
+    /// The precondition of the change.
+    pub condition: ChangeCondition,
+    /// The fencing token, or 0 for none. The request is rejected if the key has seen a higher one.
     pub token: u64,
-    /// What shall be done then.
-    pub change: Change,
-    /// Whether this is a step of a transaction.
-    pub phase: Phase,
+    /// The change to apply if the condition is met.
+    pub change: ValueChange,
+    /// The transaction phase, if the request is part of a transaction.
+    pub phase: TransactionPhase,
 }
 
-/// The steps of a transaction, and what is none. See the head of `transaction.rs`.
+/// The role of a request in a transaction. See `transaction.rs`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Phase {
-    /// A request by itself.
+pub enum TransactionPhase {
+    /// The request is not part of a transaction.
     #[default]
-    Alone,
-    /// The change shall be made if the transaction is committed. Until then nobody else changes the key.
-    Place {
-        /// The key at which that is decided.
+    Standalone,
+    /// Writes an intent, which is applied on commit and blocks other changes until then.
+    Prepare {
+        /// The key at which the transaction is decided.
         anchor: Bytes,
     },
-    /// To the anchor, when all other changes are placed: this one is made, and with it the transaction is committed.
+    /// Applies the anchor's own change, which commits the transaction. Sent once all intents are
+    /// written.
     Commit {
-        /// The other keys.
+        /// The other keys of the transaction.
         others: Vec<Bytes>,
     },
-    /// To the anchor: the transaction is cancelled, if it is not decided.
+    /// Cancels the transaction at the anchor, unless it is already decided.
     Cancel,
-    /// It is decided.
+    /// Resolves an intent after the transaction is decided.
     Finish {
-        /// How.
+        /// True to apply the intent, false to discard it.
         commit: bool,
     },
 }
 
-impl Request {
-    /// A request by itself, without a token.
+impl ChangeRequest {
+    /// Creates a request without a transaction or fencing token.
     #[must_use]
-    pub fn new(id: u128, since: u64, condition: Condition, change: Change) -> Request {
-        Request { id, since, condition, token: 0, change, phase: Phase::Alone }
+    pub fn new(
+        id: u128,
+        since: u64,
+        condition: ChangeCondition,
+        change: ValueChange,
+    ) -> ChangeRequest {
+        ChangeRequest {
+            id,
+            since,
+            condition,
+            token: 0,
+            change,
+            phase: TransactionPhase::Standalone,
+        }
     }
 
-    /// The id of a change under a number that whoever asks has drawn. Another change under the same number has another id, which differs in
-    /// the last 32 bits alone: so it is noticed.
+    /// Derives the request ID from the client's operation number and the change. A different change
+    /// with the same number differs only in the last 32 bits, which makes reuse of a number
+    /// detectable.
     #[must_use]
-    pub fn id(number: u128, condition: Condition, token: u64, change: &Change) -> u128 {
+    pub fn id(number: u128, condition: ChangeCondition, token: u64, change: &ValueChange) -> u128 {
         let first_half = |hash: blake3::Hash| {
             u128::from_be_bytes(*hash.as_bytes().first_chunk().expect("32 bytes"))
         };
-        let mut asked = blake3::Hasher::new();
-        asked.update(&postcard::to_stdvec(&condition).expect("plain data"));
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&postcard::to_stdvec(&condition).expect("plain data"));
         match change {
-            Change::Put(value) => asked.update(b"put").update(value),
-            Change::Delete => asked.update(b"delete"),
-            Change::Add(by) => asked.update(b"add").update(&by.to_be_bytes()),
-            Change::Keep => asked.update(b"keep"),
+            ValueChange::Put(value) => hasher.update(b"put").update(value),
+            ValueChange::Delete => hasher.update(b"delete"),
+            ValueChange::Add(by) => hasher.update(b"add").update(&by.to_be_bytes()),
+            ValueChange::Keep => hasher.update(b"keep"),
         };
         if token != 0 {
-            asked.update(&token.to_be_bytes());
+            hasher.update(&token.to_be_bytes());
         }
-        let drawn = first_half(blake3::hash(&number.to_be_bytes()));
-        (drawn & !OF_CHANGE) | (first_half(asked.finalize()) & OF_CHANGE)
+        let number_hash = first_half(blake3::hash(&number.to_be_bytes()));
+        (number_hash & !CHANGE_HASH_MASK) | (first_half(hasher.finalize()) & CHANGE_HASH_MASK)
     }
 }
 
-/// The bits of an id that say what was asked.
-pub(crate) const OF_CHANGE: u128 = 0xffff_ffff;
+/// The bits of a request ID that hash the change.
+pub(crate) const CHANGE_HASH_MASK: u128 = 0xffff_ffff;
 
-/// What must be so for a change to be made.
+/// The precondition of a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Condition {
-    /// Nothing.
+pub enum ChangeCondition {
+    /// The change is unconditional.
     #[default]
     None,
-    /// The value is of this revision; 0: there never was one.
+    /// The key has this revision, where 0 means that it was never written.
     Revision(u64),
-    /// There is no value.
+    /// The key has no value.
     Absent,
-    /// There is a value with this hash ([`Condition::value`]).
+    /// The value has this hash (see [`ChangeCondition::value`]).
     Value([u8; 32]),
-    /// The value is a number, and not below this one. No value is 0.
+    /// The value is a number that is at least this one. An absent value is 0.
     AtLeast(i64),
-    /// The value is a number that is not below the cluster's revision floor. No value is 0. A log
-    /// allocates offsets under this condition, so that it never reuses one from a lost history.
-    AtLeastFloor,
-    /// The key was never written, and the cluster's revision floor is not above this number. A log
-    /// writes an entry under this condition, with the entry's offset as the number.
+    /// The value is a number that is at least the cluster's minimum revision. An absent value is 0.
+    /// A log allocates offsets under this condition, so that it never reuses one from a lost
+    /// history.
+    AtLeastMinRevision,
+    /// The key was never written, and the cluster's minimum revision is not above this number. A
+    /// log writes an entry under this condition, with the entry's offset as the number.
     UnusedSince(u64),
 }
 
-impl Condition {
-    /// Replaces a condition on the revision floor with the equivalent condition on the key alone.
-    /// The proposer calls this before each round, with the floor that it knows.
+impl ChangeCondition {
+    /// Replaces a condition on the minimum revision with the equivalent condition on the key alone.
+    /// The proposer calls this before each round, with the minimum revision that it knows.
     #[must_use]
-    pub fn at_floor(self, floor: u64) -> Condition {
+    pub fn with_min_revision(self, min_revision: u64) -> ChangeCondition {
         match self {
-            Condition::AtLeastFloor => Condition::AtLeast(i64::try_from(floor).unwrap_or(i64::MAX)),
-            Condition::UnusedSince(number) if floor <= number => Condition::Revision(0),
-            Condition::UnusedSince(_) => Condition::Revision(u64::MAX),
+            ChangeCondition::AtLeastMinRevision => {
+                ChangeCondition::AtLeast(i64::try_from(min_revision).unwrap_or(i64::MAX))
+            }
+            ChangeCondition::UnusedSince(number) if min_revision <= number => {
+                ChangeCondition::Revision(0)
+            }
+            ChangeCondition::UnusedSince(_) => ChangeCondition::Revision(u64::MAX),
             other => other,
         }
     }
 
-    /// There is this value. It travels as its hash: blake3, 32 bytes.
+    /// Returns the condition that the key has this value, represented by its 32-byte BLAKE3 hash.
     #[must_use]
-    pub fn value(value: &[u8]) -> Condition {
-        Condition::Value(*blake3::hash(value).as_bytes())
+    pub fn value(value: &[u8]) -> ChangeCondition {
+        ChangeCondition::Value(*blake3::hash(value).as_bytes())
     }
 }
 
-/// What shall be done.
+/// A change of a strong key's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// This is the value from now on.
+pub enum ValueChange {
+    /// Sets the value.
     Put(Bytes),
-    /// There is none.
+    /// Deletes the value.
     Delete,
-    /// The value is a decimal number, or there is none, which is 0. This is added.
+    /// Adds to a decimal number. An absent value is 0.
     Add(i64),
-    /// Nothing: somebody shows a token, or a transaction wants the value to stay as it is.
+    /// Leaves the value unchanged. Used to present a fencing token, or to hold a key in a
+    /// transaction.
     Keep,
 }
 
-/// What came of a request. It is remembered with the key, so it names the value by its revision.
+/// The outcome of a request. It is stored with the key, so it refers to values by revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// The change was made.
+pub enum ChangeOutcome {
+    /// The change was applied.
     Done {
-        /// The revision of the value that it made.
+        /// The new revision.
         revision: u64,
-        /// The one that it replaced; 0: there was none.
+        /// The replaced revision, or 0 if there was none.
         before: u64,
-        /// The sum, of [`Change::Add`].
+        /// The result of [`ValueChange::Add`].
         sum: Option<i64>,
     },
     /// The condition was not met. Nothing has changed.
     NotMet {
-        /// What is there.
+        /// The current revision.
         revision: u64,
     },
-    /// The value is no number, or the sum would be none of 64 bits. Nothing has changed.
-    NoNumber {
-        /// What is there.
+    /// The value is not a number, or the sum would overflow 64 bits. Nothing has changed.
+    NotNumeric {
+        /// The current revision.
         revision: u64,
     },
-    /// The value was to stay, and has this revision.
-    Kept {
-        /// Of the value; 0: there never was one.
+    /// A [`ValueChange::Keep`] request succeeded.
+    Unchanged {
+        /// The current revision, or 0 if the key was never written.
         revision: u64,
     },
-    /// The key has seen a greater token, so whoever asks has lost the lock; or one of another lock. Nothing has changed.
+    /// The key has seen a higher fencing token, or a token of another lock. Nothing has changed.
     Outdated {
-        /// That token.
+        /// The token stored with the key.
         token: u64,
     },
 }
 
-impl Outcome {
+impl ChangeOutcome {
     /// Returns the revision of the key after the request, or 0 if the outcome does not name one.
     #[must_use]
     pub fn revision(&self) -> u64 {
         match *self {
-            Outcome::Done { revision, .. }
-            | Outcome::NotMet { revision }
-            | Outcome::NoNumber { revision }
-            | Outcome::Kept { revision } => revision,
-            Outcome::Outdated { .. } => 0,
+            ChangeOutcome::Done { revision, .. }
+            | ChangeOutcome::NotMet { revision }
+            | ChangeOutcome::NotNumeric { revision }
+            | ChangeOutcome::Unchanged { revision } => revision,
+            ChangeOutcome::Outdated { .. } => 0,
         }
     }
 
-    /// Whether what was asked is done.
+    /// Returns true if the request succeeded.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        matches!(self, Outcome::Done { .. } | Outcome::Kept { .. })
+        matches!(self, ChangeOutcome::Done { .. } | ChangeOutcome::Unchanged { .. })
     }
 }
 
-/// Why nothing can come of a request any more. Nothing was done now.
+/// The reason why a request has no outcome. This attempt changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unanswerable {
-    /// It may have been done so long ago that nobody remembers.
+pub enum ProposalError {
+    /// The request may have been applied so long ago that its outcome was evicted.
     Forgotten,
-    /// Another change was made under its number.
-    NumberUsed,
-    /// A transaction holds the key: this one. What was asked can be done when it is over.
+    /// Its operation number was already used for a different change.
+    OperationIdReused,
+    /// This transaction has an intent on the key. The request can be retried once it has finished.
     Held(u128),
     /// The transaction was cancelled.
     Cancelled,
-    /// Too many transactions were committed at this key of which other keys do not know yet.
-    Crowded,
+    /// This anchor has too many committed transactions that other keys have not finished yet.
+    TooManyUnfinished,
 }

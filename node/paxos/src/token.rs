@@ -1,4 +1,4 @@
-//! Fencing tokens: numbers that rise with each holder of a lock, and say which lock that is.
+//! Fencing tokens, which increase with each holder of a lock and identify the lock.
 //!
 //! ```text
 //!   1 000000000000042 098      10^18 + 1000 * revision + lock number
@@ -7,39 +7,42 @@
 //! ```
 //!
 //! Revisions take up to 53 bits after a restore, so a token cannot stay below 2^53. The lock number
-//! comes last for that reason: a system that rounds tokens to floating point still tells two holders
-//! apart, up to revision 3.6 * 10^15. A token fits a signed 64-bit integer up to revision 8 * 10^15.
+//! therefore comes last: a system that rounds tokens to floating point can still distinguish
+//! holders up to revision 3.6 * 10^15. A token fits in a signed 64-bit integer up to revision 8 *
+//! 10^15.
 //!
-//! A number below 10^18 names no lock, and is compared by size alone.
+//! A number below 10^18 does not identify a lock and is only compared by value.
 
-/// Stands for a lock in its tokens. One pair of locks in 1000 has the same.
+/// A short hash that identifies a lock in its tokens. Two locks collide with probability 1 in 1000.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockNumber(u64);
 
 impl LockNumber {
-    /// The number of the lock at a key of the bucket with this name. Keys store it, so the hash must never change.
+    /// Returns the number of the lock at this bucket and key. Keys store it, so the hash must never
+    /// change.
     #[must_use]
-    pub fn of(bucket: &str, key: &[u8]) -> LockNumber {
+    pub fn for_key(bucket: &str, key: &[u8]) -> LockNumber {
         let mut hasher = blake3::Hasher::new();
-        hasher.update(bucket.as_bytes()).update(&[0]).update(key); // no name has a control character
+        // bucket names have no control characters
+        hasher.update(bucket.as_bytes()).update(&[0]).update(key);
         let first = *hasher.finalize().as_bytes().first_chunk().expect("32 bytes");
         LockNumber(u64::from_be_bytes(first) % LOCK_NUMBERS)
     }
 
-    /// The token of the holder that took the lock at this revision; `None` if it does not fit 64 bits.
+    /// Returns the token for an acquisition at this revision, or `None` if it overflows 64 bits.
     #[must_use]
     pub fn token(self, revision: u64) -> Option<u64> {
         revision.checked_mul(LOCK_NUMBERS)?.checked_add(TOKEN_MIN + self.0)
     }
 
-    /// Returns the revision at which the holder of a token took its lock, or `None` if the number is
-    /// too small to name a lock.
+    /// Returns the revision at which the holder of a token took its lock, or `None` if the number
+    /// is too small to name a lock.
     #[must_use]
     pub fn revision_of(token: u64) -> Option<u64> {
         Some(token.checked_sub(TOKEN_MIN)? / LOCK_NUMBERS)
     }
 
-    /// Whether two tokens are known to be from different locks.
+    /// Returns true if the two tokens definitely belong to different locks.
     #[must_use]
     pub fn differs(token: u64, other: u64) -> bool {
         token.min(other) >= TOKEN_MIN && token % LOCK_NUMBERS != other % LOCK_NUMBERS
@@ -58,12 +61,12 @@ mod tests {
     const YEAR_US: u64 = 31_556_952_000_000;
 
     fn token(bucket: &str, key: &str, revision: u64) -> u64 {
-        LockNumber::of(bucket, key.as_bytes()).token(revision).expect("it fits")
+        LockNumber::for_key(bucket, key.as_bytes()).token(revision).expect("it fits")
     }
 
-    /// Also when revisions go on from the clock, and for a system that compares in floating point.
+    /// This also holds for clock-based revisions, and when tokens are compared in floating point.
     #[test]
-    fn tokens_of_one_lock_rise() {
+    fn tokens_of_one_lock_increase() {
         let starts = [1, (2026 - 1970) * YEAR_US, (2084 - 1970) * YEAR_US];
         let revisions = starts.into_iter().flat_map(|start| start..start + 1000);
         let tokens: Vec<u64> = revisions.map(|revision| token("locks", "a", revision)).collect();

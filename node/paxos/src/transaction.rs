@@ -1,69 +1,73 @@
-//! Several keys changed as one: two-phase commit, whose outcome lies with the first of the keys.
+//! Multi-key transactions: two-phase commit with the decision stored at the first key, the anchor.
 //!
 //! ```text
 //!   coordinator            first key: the anchor         the others
-//!     │  place ──────────────────────────────────────────▶│ an intent     its condition is met, and nobody else changes the key
-//!     │  commit ───────────▶│ its condition is met: changed, and committed.
-//!     ▼  answered           │ From here on all new values count, wherever they are read
-//!                           │  finish ────────────────────▶│ the new value takes its place
-//!                           │ forgotten: nobody will ask any more
+//!     │  prepare ────────────────────────────────────────▶│ check the condition, write an intent
+//!     │  commit ───────────▶│ check the condition, apply the change: committed
+//!     ▼  reply              │ all new values are now visible to reads
+//!                           │  finish ────────────────────▶│ apply the intent
+//!                           │ drop the commit record
 //! ```
 //!
-//! **A dead coordinator blocks nobody.** Whoever meets an intent asks the anchor what became of it, and if nothing did, decides there that nothing will.
-//! That leaves a mark, also where nothing was ever heard of it: the coordinator may only be slow.
-//! (Gray, *Notes on data base operating systems*, 1978; the outcome as a record that all may decide is Percolator's: Peng, Dabek, 2010.)
+//! **A failed coordinator does not block other requests.** A request that finds an intent queries
+//! the anchor, and cancels the transaction there if it is undecided. The cancellation is recorded
+//! even if the anchor has never seen the transaction, because the coordinator may only be slow.
+//! (Gray, *Notes on data base operating systems*, 1978. A decision record that any node may write
+//! comes from Percolator: Peng and Dabek, 2010.)
 //!
-//! The anchor itself is never held. So the key that most transactions want to change is best named first.
+//! The anchor never holds an intent, so the most contended key should be listed first.
 //!
-//! Each step counts once however often it comes, and one that comes too late does nothing: what has ended is remembered, and the age of what was forgotten.
+//! Every step is idempotent and late steps have no effect, because each key records its ended
+//! transactions and the highest step of those it has evicted.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Outcome, Phase, Record, Request, Unanswerable};
+use crate::{ChangeOutcome, ChangeRequest, ProposalError, RegisterRecord, TransactionPhase};
 
-/// Transactions decided at a key of which other keys may not know yet. An anchor with so many takes no more until somebody has told them.
+/// The maximum number of committed but unfinished transactions per anchor. At the limit, the anchor
+/// rejects further commits.
 pub(crate) const COMMITTED_MAX: usize = 64;
 
-/// What a key keeps of transactions.
+/// The transaction state of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Transactions {
     pub(crate) intent: Option<Intent>,
-    /// Those that were committed here, of which others may not know yet.
-    committed: Vec<Committed>,
-    /// Those that are over, oldest first.
-    ended: VecDeque<Ended>,
-    /// The greatest step at which one ended that is no longer among them.
+    /// Transactions committed at this anchor that other keys may not have finished.
+    committed: Vec<CommittedTransaction>,
+    /// Ended transactions, oldest first.
+    ended: VecDeque<EndedTransaction>,
+    /// The highest step of a transaction evicted from `ended`.
     pub(crate) forgotten: u64,
 }
 
-/// What a transaction will make of a key, if it is committed. Until that is known nobody else changes the key.
+/// A pending change that is applied if its transaction commits. It blocks other changes of the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
-    /// Which transaction.
+    /// The transaction ID.
     pub id: u128,
-    /// As [`Request::since`].
+    /// See [`ChangeRequest::since`].
     pub since: u64,
-    /// The key at which it is decided.
+    /// The key at which the transaction is decided.
     pub anchor: Bytes,
-    /// What becomes of the value; none: it stays.
+    /// The new value, or `None` if it is unchanged.
     value: Option<Option<Bytes>>,
-    outcome: Outcome,
+    outcome: ChangeOutcome,
 }
 
 /// A transaction that was committed at this key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Committed {
-    /// Which.
+pub struct CommittedTransaction {
+    /// The transaction ID.
     pub id: u128,
-    /// Its other keys.
+    /// The other keys of the transaction.
     pub others: Vec<Bytes>,
-    outcome: Outcome,
+    outcome: ChangeOutcome,
 }
 
-impl Committed {
+impl CommittedTransaction {
     /// Returns the revision of the anchor after the transaction. The other keys finish the
     /// transaction at a later step than this.
     #[must_use]
@@ -72,49 +76,50 @@ impl Committed {
     }
 }
 
-/// A transaction that is over.
+/// A transaction that has ended at this key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ended {
+pub(crate) struct EndedTransaction {
     pub(crate) id: u128,
     pub(crate) step: u64,
-    /// What came of it here; none: it was cancelled, and so it was if that is nothing [done](Outcome::is_done).
-    pub(crate) outcome: Option<Outcome>,
+    /// The outcome at this key. `None` or an outcome that is not [done](ChangeOutcome::is_done)
+    /// means cancelled.
+    pub(crate) outcome: Option<ChangeOutcome>,
 }
 
-/// What the home of a key knows of a transaction beside the key's record.
+/// The proposer's cached information about a transaction that is not in the record.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known {
-    /// As [`Ended::outcome`], if it has ended.
-    pub(crate) ended: Option<Option<Outcome>>,
-    /// It may have ended so long ago that nobody remembers.
+pub(crate) struct CachedTransaction {
+    /// See [`EndedTransaction::outcome`]. `None` if the transaction is not known to have ended.
+    pub(crate) ended: Option<Option<ChangeOutcome>>,
+    /// True if it may have ended so long ago that it was evicted.
     pub(crate) is_late: bool,
 }
 
-/// How a transaction stands, as its anchor tells.
+/// The status of a transaction according to its anchor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// All its changes count.
+pub enum TransactionStatus {
+    /// All its changes are in effect.
     Committed,
-    /// None of them does, or not yet.
+    /// It is cancelled or still undecided.
     NotCommitted,
-    /// It has not come here yet, or was decided so long ago that it is forgotten.
+    /// It has not reached the anchor yet, or its decision has been evicted.
     Unknown,
 }
 
 impl Transactions {
-    /// What came here of a transaction that is decided; none inside: it was cancelled.
-    fn outcome(&self, id: u128) -> Option<Option<Outcome>> {
+    /// Returns the outcome of a decided transaction at this key. `Some(None)` means cancelled.
+    fn outcome(&self, id: u128) -> Option<Option<ChangeOutcome>> {
         let committed = self.committed.iter().find(|committed| committed.id == id);
         let ended = || self.ended.iter().find(|ended| ended.id == id).map(|ended| ended.outcome);
         committed.map(|committed| Some(committed.outcome)).or_else(ended)
     }
 
-    fn end(&mut self, id: u128, step: u64, outcome: Option<Outcome>) {
-        self.ended.push_back(Ended { id, step, outcome });
+    fn end(&mut self, id: u128, step: u64, outcome: Option<ChangeOutcome>) {
+        self.ended.push_back(EndedTransaction { id, step, outcome });
     }
 
-    /// Forgets the oldest one that has ended if there are more than this, and gives it.
-    pub(crate) fn forget(&mut self, remembered_max: usize) -> Option<Ended> {
+    /// Evicts and returns the oldest ended transaction if there are more than `remembered_max`.
+    pub(crate) fn forget(&mut self, remembered_max: usize) -> Option<EndedTransaction> {
         if self.ended.len() <= remembered_max {
             return None;
         }
@@ -124,44 +129,45 @@ impl Transactions {
     }
 }
 
-impl Record {
-    /// What a transaction will make of this key, if it is committed.
+impl RegisterRecord {
+    /// Returns the pending intent on this key.
     #[must_use]
     pub fn intent(&self) -> Option<&Intent> {
         self.transactions.intent.as_ref()
     }
 
-    /// How a transaction stands that is decided at this key, given the [`Request::since`] of its steps.
+    /// Returns the status of a transaction anchored at this key, given its
+    /// [`ChangeRequest::since`].
     #[must_use]
-    pub fn standing(&self, id: u128, since: u64) -> Standing {
+    pub fn transaction_status(&self, id: u128, since: u64) -> TransactionStatus {
         match self.transactions.outcome(id) {
-            Some(Some(outcome)) if outcome.is_done() => Standing::Committed,
-            Some(_) => Standing::NotCommitted,
-            // it would have ended at a later step than any that is forgotten
-            None if since >= self.transactions.forgotten => Standing::NotCommitted,
-            None => Standing::Unknown,
+            Some(Some(outcome)) if outcome.is_done() => TransactionStatus::Committed,
+            Some(_) => TransactionStatus::NotCommitted,
+            // It would have ended after every evicted step, so it would still be recorded.
+            None if since >= self.transactions.forgotten => TransactionStatus::NotCommitted,
+            None => TransactionStatus::Unknown,
         }
     }
 
-    /// What is there if the transaction that holds the key is committed.
+    /// Returns the record as it will be if the pending intent commits.
     #[must_use]
-    pub fn as_intended(mut self) -> Record {
+    pub fn with_intent_applied(mut self) -> RegisterRecord {
         if let Some(intent) = self.transactions.intent.take() {
-            self.fulfil(intent);
+            self.apply_intent(intent);
         }
         self
     }
 
-    /// Transactions that were committed here, and may hold other keys still.
+    /// Returns the transactions committed here that may still have intents on other keys.
     #[must_use]
-    pub fn committed(&self) -> &[Committed] {
+    pub fn committed(&self) -> &[CommittedTransaction] {
         &self.transactions.committed
     }
 
     /// Returns true if this record is too old to contain its part of a transaction that the anchor
     /// has committed: it has no intent, has not finished it, and cannot have forgotten it.
     #[must_use]
-    pub fn lacks(&self, committed: &Committed) -> bool {
+    pub fn lacks(&self, committed: &CommittedTransaction) -> bool {
         self.intent().is_none_or(|intent| intent.id != committed.id)
             && !matches!(self.transactions.outcome(committed.id), Some(Some(_)))
             && self.transactions.forgotten <= committed.revision()
@@ -171,124 +177,135 @@ impl Record {
     /// keys have finished it.
     #[must_use]
     pub fn has_completed(&self, id: u128) -> bool {
-        let is_done = |ended: &Ended| ended.outcome.is_some_and(|outcome| outcome.is_done());
+        let is_done =
+            |ended: &EndedTransaction| ended.outcome.is_some_and(|outcome| outcome.is_done());
         self.transactions.ended.iter().any(|ended| ended.id == id && is_done(ended))
     }
 
-    /// All keys of these transactions know what became of them.
-    pub(crate) fn forget_committed(&mut self, finished: &[u128], heard: u64) {
-        let is_finished = |committed: &mut Committed| finished.contains(&committed.id);
-        let gone: Vec<Committed> =
+    /// Marks as ended the committed transactions that all their keys have finished.
+    pub(crate) fn forget_committed(&mut self, finished: &[u128], max_step: u64) {
+        let is_finished = |committed: &mut CommittedTransaction| finished.contains(&committed.id);
+        let completed: Vec<CommittedTransaction> =
             self.transactions.committed.extract_if(.., is_finished).collect();
-        for Committed { id, outcome, .. } in gone {
-            let step = self.take_step(heard);
+        for CommittedTransaction { id, outcome, .. } in completed {
+            let step = self.take_step(max_step);
             self.transactions.end(id, step, Some(outcome));
         }
     }
 
-    /// Does a step of a transaction.
-    pub(crate) fn take_part(
+    /// Applies one step of a transaction.
+    pub(crate) fn apply_transaction_step(
         &mut self,
-        request: &Request,
-        known: Known,
-        heard: u64,
-    ) -> Result<Outcome, Unanswerable> {
-        let Request { id, since, phase, .. } = request;
-        let (id, heard) = (*id, heard.max(*since));
+        request: &ChangeRequest,
+        known: CachedTransaction,
+        max_step: u64,
+    ) -> Result<ChangeOutcome, ProposalError> {
+        let ChangeRequest { id, since, phase, .. } = request;
+        let (id, max_step) = (*id, max_step.max(*since));
         let ended = self.transactions.outcome(id).or(known.ended);
         let intent = self.transactions.intent.take_if(|intent| intent.id == id);
         match (phase, intent) {
-            (Phase::Place { .. }, Some(intent)) => {
+            (TransactionPhase::Prepare { .. }, Some(intent)) => {
                 let outcome = intent.outcome;
                 self.transactions.intent = Some(intent);
                 Ok(outcome)
             }
-            (Phase::Place { .. } | Phase::Commit { .. }, _) if let Some(outcome) = ended => {
-                outcome.ok_or(Unanswerable::Cancelled)
+            (TransactionPhase::Prepare { .. } | TransactionPhase::Commit { .. }, _)
+                if let Some(outcome) = ended =>
+            {
+                outcome.ok_or(ProposalError::Cancelled)
             }
-            (Phase::Cancel, _) if let Some(outcome) = ended => {
-                outcome.filter(Outcome::is_done).ok_or(Unanswerable::Cancelled)
+            (TransactionPhase::Cancel, _) if let Some(outcome) = ended => {
+                outcome.filter(ChangeOutcome::is_done).ok_or(ProposalError::Cancelled)
             }
-            (Phase::Place { .. } | Phase::Commit { .. } | Phase::Cancel, _) if known.is_late => {
-                Err(Unanswerable::Forgotten)
+            (
+                TransactionPhase::Prepare { .. }
+                | TransactionPhase::Commit { .. }
+                | TransactionPhase::Cancel,
+                _,
+            ) if known.is_late => Err(ProposalError::Forgotten),
+            (TransactionPhase::Prepare { anchor }, None) => {
+                self.write_intent(request, anchor, max_step)
             }
-            (Phase::Place { anchor }, None) => self.place(request, anchor, heard),
-            (Phase::Commit { others }, _) => self.commit(request, others, heard),
-            // also where it never was: a late `commit` finds that it is over
-            (Phase::Cancel, _) => {
-                let step = self.take_step(heard);
+            (TransactionPhase::Commit { others }, _) => self.commit(request, others, max_step),
+            // Record the cancellation even for an unknown transaction, so that a late commit fails.
+            (TransactionPhase::Cancel, _) => {
+                let step = self.take_step(max_step);
                 self.transactions.end(id, step, None);
-                Err(Unanswerable::Cancelled)
+                Err(ProposalError::Cancelled)
             }
-            (Phase::Finish { commit }, Some(intent)) => {
-                let (outcome, step) = (intent.outcome, self.take_step(heard));
+            (TransactionPhase::Finish { commit }, Some(intent)) => {
+                let (outcome, step) = (intent.outcome, self.take_step(max_step));
                 if *commit {
-                    self.fulfil(intent);
+                    self.apply_intent(intent);
                 }
                 self.transactions.end(id, step, commit.then_some(outcome));
-                Ok(Outcome::Kept { revision: self.revision })
+                Ok(ChangeOutcome::Unchanged { revision: self.revision })
             }
-            // its `place` may still come
-            (Phase::Finish { commit: false }, None) if ended.is_none() && !known.is_late => {
-                let step = self.take_step(heard);
+            // Record the cancellation, because the prepare may still arrive.
+            (TransactionPhase::Finish { commit: false }, None)
+                if ended.is_none() && !known.is_late =>
+            {
+                let step = self.take_step(max_step);
                 self.transactions.end(id, step, None);
-                Ok(Outcome::Kept { revision: self.revision })
+                Ok(ChangeOutcome::Unchanged { revision: self.revision })
             }
-            (Phase::Finish { .. } | Phase::Alone, _) => {
-                Ok(Outcome::Kept { revision: self.revision })
+            (TransactionPhase::Finish { .. } | TransactionPhase::Standalone, _) => {
+                Ok(ChangeOutcome::Unchanged { revision: self.revision })
             }
         }
     }
 
-    fn place(
+    fn write_intent(
         &mut self,
-        request: &Request,
+        request: &ChangeRequest,
         anchor: &Bytes,
-        heard: u64,
-    ) -> Result<Outcome, Unanswerable> {
-        let Request { id, since, .. } = *request;
+        max_step: u64,
+    ) -> Result<ChangeOutcome, ProposalError> {
+        let ChangeRequest { id, since, .. } = *request;
         if let Some(other) = self.intent() {
-            return Err(Unanswerable::Held(other.id));
+            return Err(ProposalError::Held(other.id));
         }
-        let (outcome, value) = self.judge(request, self.next_step(heard));
+        let (outcome, value) = self.evaluate(request, self.next_step(max_step));
         if !outcome.is_done() {
-            self.see_token(request.token, heard);
+            self.observe_token(request.token, max_step);
         } else {
-            self.take_step(heard);
-            self.keep_token(request.token);
+            self.take_step(max_step);
+            self.raise_token(request.token);
             let anchor = anchor.clone();
             self.transactions.intent = Some(Intent { id, since, anchor, value, outcome });
         }
         Ok(outcome)
     }
 
-    /// Changes the anchor. What comes of it is remembered in any case: if its condition is not met now, it must not be for a late copy of the request.
+    /// Applies the anchor's change. A failed condition is also recorded, so that a late duplicate
+    /// cannot succeed.
     fn commit(
         &mut self,
-        request: &Request,
+        request: &ChangeRequest,
         others: &[Bytes],
-        heard: u64,
-    ) -> Result<Outcome, Unanswerable> {
+        max_step: u64,
+    ) -> Result<ChangeOutcome, ProposalError> {
         if let Some(other) = self.intent() {
-            return Err(Unanswerable::Held(other.id));
+            return Err(ProposalError::Held(other.id));
         }
         if !others.is_empty() && self.transactions.committed.len() >= COMMITTED_MAX {
-            return Err(Unanswerable::Crowded);
+            return Err(ProposalError::TooManyUnfinished);
         }
-        let (outcome, value) = self.judge(request, self.next_step(heard));
-        let (id, step) = (request.id, self.take_step(heard));
-        self.keep_token(request.token);
+        let (outcome, value) = self.evaluate(request, self.next_step(max_step));
+        let (id, step) = (request.id, self.take_step(max_step));
+        self.raise_token(request.token);
         self.change(value, outcome);
         if outcome.is_done() && !others.is_empty() {
             let others = others.to_vec();
-            self.transactions.committed.push(Committed { id, others, outcome });
+            self.transactions.committed.push(CommittedTransaction { id, others, outcome });
         } else {
             self.transactions.end(id, step, Some(outcome));
         }
         Ok(outcome)
     }
 
-    fn fulfil(&mut self, intent: Intent) {
+    fn apply_intent(&mut self, intent: Intent) {
         self.change(intent.value, intent.outcome);
     }
 }

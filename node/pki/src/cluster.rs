@@ -1,11 +1,11 @@
-//! A cluster on several machines: the folder of whoever runs it.
+//! The administrator's directory for a multi-host cluster.
 //!
 //! ```text
 //! prod/
-//! ├── ca.pem, ca.key              the authority; without its key nothing can be signed, so it may be kept elsewhere
-//! ├── issued.tsv                  what it has signed: for whom, which number, until when
-//! ├── view.json, cluster.secret   the first view and the secret, as every node has them
-//! ├── n1/ n2/ …                   one folder for each host, with all that its node needs
+//! ├── ca.pem, ca.key              the authority; the key is needed only to sign and may be stored elsewhere
+//! ├── issued.tsv                  issued certificates: name, serial number, expiry
+//! ├── view.json, cluster.secret   the initial view and the secret, identical on every node
+//! ├── n1/ n2/ …                   one directory per host, with all files that its node needs
 //! │   ├── node.toml, node.pem, node.key
 //! │   └── ca.pem, view.json, cluster.secret
 //! └── users/
@@ -14,9 +14,9 @@
 //!     └── client/                 may read and write
 //! ```
 //!
-//! The folder is made once ([`Cluster::create`]) and never written over. Later it gives out certificates
-//! ([`Cluster::issue_user`]) and signs them again ([`Cluster::renew`]). It does not know which host has which copy: who
-//! renews a certificate copies it.
+//! The directory is created once ([`ClusterDir::create`]) and never overwritten. It is then used to
+//! issue certificates ([`ClusterDir::issue_user`]) and renew them ([`ClusterDir::renew`]). It does
+//! not track the copies on the hosts, so the administrator must copy renewed certificates there.
 
 use std::{
     collections::BTreeSet,
@@ -28,8 +28,8 @@ use std::{
 
 use atoll_client::Profile;
 use atoll_ring::{ClusterId, Member, NodeId, Partitions, PlacementWarning, View};
-use atoll_transport::{Authority, Issued, issued::REGISTER};
-use atoll_wire::Certificates;
+use atoll_transport::{Authority, IssuedCertificate, issued::REGISTER};
+use atoll_wire::CertificateSelector;
 use atoll_wire::Role;
 
 use crate::{
@@ -41,37 +41,38 @@ use crate::{
     files::{self, FileError},
 };
 
-/// The folder of a cluster.
+/// The directory that holds a cluster's authority and credentials.
 #[derive(Debug)]
-pub struct Cluster {
-    folder: PathBuf,
+pub struct ClusterDir {
+    dir: PathBuf,
     view: View,
 }
 
-/// What a new cluster shall be.
+/// The parameters of a new cluster.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    /// Its nodes.
+pub struct ClusterSpec {
+    /// The initial members.
     pub members: Vec<Member>,
-    /// Copies of each key.
+    /// The replication factor.
     pub replicas: u8,
-    /// Partitions of the ring; for good.
+    /// The number of ring partitions, which cannot be changed later.
     pub partitions: Partitions,
-    /// How long the first certificates are good.
-    pub valid: Valid,
+    /// The validity of the initial certificates.
+    pub validity: ValidityDays,
 }
 
-/// How long a certificate is good: 1 to [`Valid::DAYS_MAX`] days.
+/// The validity of a certificate: 1 to [`ValidityDays::DAYS_MAX`] days.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Valid {
+pub struct ValidityDays {
     days: u32,
 }
 
-impl Valid {
-    /// Five years. What expires later is renewed by nobody who still knows how.
+impl ValidityDays {
+    /// Five years. With a longer validity, the renewal procedure would be forgotten by the time it
+    /// is needed.
     pub const DAYS_MAX: u32 = 1825;
 
-    /// So many days.
+    /// Creates a validity of the given number of days.
     ///
     /// # Errors
     /// [`ClusterError::Days`].
@@ -79,7 +80,7 @@ impl Valid {
         if days == 0 || days > Self::DAYS_MAX {
             return Err(ClusterError::Days { days });
         }
-        Ok(Valid { days })
+        Ok(ValidityDays { days })
     }
 
     pub(crate) fn duration(self) -> Duration {
@@ -87,162 +88,169 @@ impl Valid {
     }
 }
 
-/// A certificate that was signed again.
+/// A renewed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Renewed {
-    /// Whose it is: a node or a user.
+pub struct RenewedCertificate {
+    /// The name of the node or user.
     pub name: String,
-    /// The node, if it is one.
+    /// The node ID, for a node certificate.
     pub node: Option<NodeId>,
-    /// Where it lies.
+    /// The path of the certificate.
     pub certificate: PathBuf,
-    /// The new key, if one was asked for.
+    /// The path of the new key, if one was requested.
     pub key: Option<PathBuf>,
-    /// When it expires.
+    /// The new expiry time.
     pub expires: SystemTime,
 }
 
-/// The user that may do everything.
+/// The name of the default user with the operator role.
 pub const OPERATOR: &str = "operator";
-/// The user that may read and write.
+/// The name of the default user with the client role.
 pub const CLIENT: &str = "client";
 
 const USERS: &str = "users";
 
-impl Cluster {
-    /// Makes a new cluster in a folder that is empty or not there, with what the planner has to say about the placement.
-    /// If it cannot be finished, what was written is removed again.
+impl ClusterDir {
+    /// Creates a cluster in an empty or nonexistent directory, and returns it with any placement
+    /// warnings. On failure, the files written so far are removed.
     ///
     /// # Errors
     /// See [`ClusterError`].
     pub fn create(
-        folder: &Path,
-        plan: Plan,
-    ) -> Result<(Cluster, Vec<PlacementWarning>), ClusterError> {
+        dir: &Path,
+        plan: ClusterSpec,
+    ) -> Result<(ClusterDir, Vec<PlacementWarning>), ClusterError> {
         check_members(&plan)?;
         let id = ClusterId(rand::random());
         let (view, warnings) = View::create(id, plan.partitions, plan.replicas, plan.members)?;
-        claim(folder)?;
-        let cluster = Cluster { folder: folder.to_owned(), view };
+        ensure_empty_dir(dir)?;
+        let cluster = ClusterDir { dir: dir.to_owned(), view };
         let authority = Authority::create(&id.to_string())?;
-        cluster.write_all(&authority, &credentials::new_secret(), plan.valid)?;
+        cluster.write_all(&authority, &credentials::new_secret(), plan.validity)?;
         Ok((cluster, warnings))
     }
 
-    /// The credentials of this cluster once more, with the members and addresses of another view, in a folder that is empty or not
-    /// there: for nodes that are restored on other machines. Authority and secret stay, so users' certificates and contexts
-    /// stay good; every node gets a new certificate.
+    /// Creates a copy of this cluster's directory with the members and addresses of another view,
+    /// for restoring onto other machines. The target must be empty or nonexistent. The authority
+    /// and secret are reused, so user certificates and context tokens stay valid. Every node gets a
+    /// new certificate.
     ///
     /// # Errors
     /// See [`ClusterError`].
-    pub fn once_more(
+    pub fn copy_with_view(
         &self,
-        folder: &Path,
+        dir: &Path,
         view: View,
-        valid: Valid,
-    ) -> Result<Cluster, ClusterError> {
+        validity: ValidityDays,
+    ) -> Result<ClusterDir, ClusterError> {
         let (replicas, partitions) = (view.replicas(), view.partitions());
-        check_members(&Plan { members: view.members().to_vec(), replicas, partitions, valid })?;
+        check_members(&ClusterSpec {
+            members: view.members().to_vec(),
+            replicas,
+            partitions,
+            validity,
+        })?;
         let path = self.file(CLUSTER_SECRET);
-        let missing = || ClusterError::Damaged { path: path.clone(), reason: "missing".into() };
+        let missing = || ClusterError::Corrupt { path: path.clone(), reason: "missing".into() };
         let secret = files::read(&path)?.ok_or_else(missing)?;
         let authority = self.authority()?;
-        claim(folder)?;
-        let cluster = Cluster { folder: folder.to_owned(), view };
-        cluster.write_all(&authority, &secret, valid)?;
+        ensure_empty_dir(dir)?;
+        let cluster = ClusterDir { dir: dir.to_owned(), view };
+        cluster.write_all(&authority, &secret, validity)?;
         Ok(cluster)
     }
 
-    /// The cluster in a folder.
+    /// Opens an existing cluster directory.
     ///
     /// # Errors
-    /// [`ClusterError::NoCluster`], [`ClusterError::Damaged`].
-    pub fn open(folder: &Path) -> Result<Cluster, ClusterError> {
-        let no_cluster = |missing| ClusterError::NoCluster { folder: folder.to_owned(), missing };
-        let path = folder.join(VIEW);
+    /// [`ClusterError::NoCluster`], [`ClusterError::Corrupt`].
+    pub fn open(dir: &Path) -> Result<ClusterDir, ClusterError> {
+        let no_cluster = |missing| ClusterError::NoCluster { dir: dir.to_owned(), missing };
+        let path = dir.join(VIEW);
         let text = files::read(&path)?.ok_or_else(|| no_cluster(VIEW))?;
-        if !folder.join(CA).is_file() {
+        if !dir.join(CA).is_file() {
             return Err(no_cluster(CA));
         }
         let view = serde_json::from_str(&text)
-            .map_err(|error| ClusterError::Damaged { path, reason: error.to_string() })?;
-        Ok(Cluster { folder: folder.to_owned(), view })
+            .map_err(|error| ClusterError::Corrupt { path, reason: error.to_string() })?;
+        Ok(ClusterDir { dir: dir.to_owned(), view })
     }
 
-    /// The first view.
+    /// Returns the initial view.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// The folder of a user.
+    /// Returns the directory of a user.
     #[must_use]
-    pub fn user_folder(&self, name: &str) -> PathBuf {
-        self.folder.join(USERS).join(name)
+    pub fn user_dir(&self, name: &str) -> PathBuf {
+        self.dir.join(USERS).join(name)
     }
 
-    /// Where nodes are or were, as far as this folder tells: clients keep the profiles of its users up to date, and the first
-    /// view names those who came first.
+    /// Returns all node addresses recorded in this directory: those in the initial view, and those
+    /// in the user profiles, which clients keep up to date.
     ///
     /// # Errors
-    /// The folder cannot be read.
+    /// Fails if the directory cannot be read.
     pub fn seeds(&self) -> Result<BTreeSet<SocketAddr>, ClusterError> {
         let mut seeds: BTreeSet<SocketAddr> =
             self.view.members().iter().map(|member| member.address).collect();
-        let users = folders_in(&self.folder.join(USERS))?;
-        let users = users.iter().map(|name| self.user_folder(name));
-        for folder in users.chain([self.folder.clone()]) {
-            // a profile that was damaged by hand is no reason to make no other one
-            if let Ok(profile) = Profile::load(&folder.join(credentials::PROFILE)) {
+        let users = subdirectories(&self.dir.join(USERS))?;
+        let users = users.iter().map(|name| self.user_dir(name));
+        for dir in users.chain([self.dir.clone()]) {
+            // Ignore invalid profiles, so that they do not prevent creating new ones.
+            if let Ok(profile) = Profile::load(&dir.join(credentials::PROFILE)) {
                 seeds.extend(profile.seeds);
             }
         }
         Ok(seeds)
     }
 
-    /// The folder of a node.
+    /// Returns the directory of a node.
     #[must_use]
-    pub fn node_folder(&self, node: NodeId) -> PathBuf {
-        self.folder.join(node.to_string())
+    pub fn node_dir(&self, node: NodeId) -> PathBuf {
+        self.dir.join(node.to_string())
     }
 
-    /// Where the authority's key belongs.
+    /// Returns the path of the authority's key.
     #[must_use]
     pub fn authority_key(&self) -> PathBuf {
-        self.folder.join(CA_KEY)
+        self.dir.join(CA_KEY)
     }
 
-    /// Everybody who has a certificate here: nodes by number, then users by name.
+    /// Returns the names of all certificate holders in this directory: nodes by number, then users
+    /// by name.
     ///
     /// # Errors
-    /// The folder cannot be read.
+    /// Fails if the directory cannot be read.
     pub fn names(&self) -> Result<Vec<String>, ClusterError> {
         let mut nodes = BTreeSet::new();
-        for name in folders_in(&self.folder)? {
+        for name in subdirectories(&self.dir)? {
             if let Ok(node) = name.parse::<NodeId>()
                 && node.to_string() == name
-                && self.folder.join(&name).join(NODE_CERTIFICATE).is_file()
+                && self.dir.join(&name).join(NODE_CERTIFICATE).is_file()
             {
                 nodes.insert(node);
             }
         }
-        let users: BTreeSet<String> = folders_in(&self.folder.join(USERS))?
+        let users: BTreeSet<String> = subdirectories(&self.dir.join(USERS))?
             .into_iter()
-            .filter(|name| self.user_folder(name).join(USER_CERTIFICATE).is_file())
+            .filter(|name| self.user_dir(name).join(USER_CERTIFICATE).is_file())
             .collect();
         Ok(nodes.iter().map(NodeId::to_string).chain(users).collect())
     }
 
-    /// Every certificate that was given out, in that order.
+    /// Returns all issued certificates in order of issue.
     ///
     /// # Errors
-    /// The register cannot be read.
-    pub fn issued(&self) -> Result<Vec<Issued>, ClusterError> {
-        let register = self.folder.join(REGISTER);
-        Ok(Issued::all(&register).map_err(FileError::of("read", &register))?)
+    /// Fails if the register cannot be read.
+    pub fn issued(&self) -> Result<Vec<IssuedCertificate>, ClusterError> {
+        let register = self.dir.join(REGISTER);
+        Ok(IssuedCertificate::all(&register).map_err(FileError::context("read", &register))?)
     }
 
-    /// Makes a new user in a folder of its own, which must be empty or not there. Gives the folder.
+    /// Creates a user in an empty or nonexistent directory, and returns its path.
     ///
     /// # Errors
     /// See [`ClusterError`].
@@ -250,55 +258,61 @@ impl Cluster {
         &self,
         name: &str,
         roles: &[Role],
-        valid: Valid,
-        folder: Option<&Path>,
+        validity: ValidityDays,
+        dir: Option<&Path>,
     ) -> Result<PathBuf, ClusterError> {
         check_user_name(name)?;
-        let folder = folder.map_or_else(|| self.user_folder(name), Path::to_owned);
+        let dir = dir.map_or_else(|| self.user_dir(name), Path::to_owned);
         let authority = self.authority()?;
-        claim(&folder).map_err(|error| match error {
-            ClusterError::NotEmpty { folder } => {
-                ClusterError::UserExists { folder, name: name.to_owned() }
+        ensure_empty_dir(&dir).map_err(|error| match error {
+            ClusterError::NotEmpty { dir } => {
+                ClusterError::UserExists { dir, name: name.to_owned() }
             }
             error => error,
         })?;
-        self.write_user(&authority, &folder, name, roles, valid)?;
-        Ok(folder)
+        self.write_user(&authority, &dir, name, roles, validity)?;
+        Ok(dir)
     }
 
-    /// Signs certificates again, each in its place. Everybody must be known before the first is signed.
+    /// Renews the named certificates in place. All names are validated before the first is signed.
     ///
     /// # Errors
     /// See [`ClusterError`].
     pub fn renew(
         &self,
         names: &[String],
-        valid: Valid,
+        validity: ValidityDays,
         new_keys: bool,
-    ) -> Result<Vec<Renewed>, ClusterError> {
+    ) -> Result<Vec<RenewedCertificate>, ClusterError> {
         let known = self.names()?;
         if let Some(name) = names.iter().find(|name| !known.contains(name)) {
-            let (folder, name) = (self.folder.clone(), name.clone());
-            return Err(ClusterError::Unknown { folder, name, known });
+            let (dir, name) = (self.dir.clone(), name.clone());
+            return Err(ClusterError::Unknown { dir, name, known });
         }
         let authority = self.authority()?;
         let mut renewed = Vec::new();
         for name in known.iter().filter(|name| names.contains(name)) {
             let node: Option<NodeId> = name.parse().ok();
-            let (folder, certificate, key) = match node {
-                Some(node) => (self.node_folder(node), NODE_CERTIFICATE, NODE_KEY),
-                None => (self.user_folder(name), USER_CERTIFICATE, USER_KEY),
+            let (dir, certificate, key) = match node {
+                Some(node) => (self.node_dir(node), NODE_CERTIFICATE, NODE_KEY),
+                None => (self.user_dir(name), USER_CERTIFICATE, USER_KEY),
             };
-            let certificate = folder.join(certificate);
-            let key = new_keys.then(|| folder.join(key));
-            let expires = authority.renew(&certificate, key.as_deref(), valid.duration())?;
-            renewed.push(Renewed { name: name.clone(), node, certificate, key, expires });
+            let certificate = dir.join(certificate);
+            let key = new_keys.then(|| dir.join(key));
+            let expires = authority.renew(&certificate, key.as_deref(), validity.duration())?;
+            renewed.push(RenewedCertificate {
+                name: name.clone(),
+                node,
+                certificate,
+                key,
+                expires,
+            });
         }
         Ok(renewed)
     }
 
     pub(crate) fn file(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.dir.join(name)
     }
 
     pub(crate) fn authority(&self) -> Result<Authority, ClusterError> {
@@ -306,7 +320,7 @@ impl Cluster {
         if !key.exists() {
             return Err(ClusterError::NoKey { path: key });
         }
-        Ok(Authority::open(&self.folder.join(CA), &key)?)
+        Ok(Authority::open(&self.dir.join(CA), &key)?)
     }
 
     /// Appends a string setting to the configuration file of each node.
@@ -315,39 +329,39 @@ impl Cluster {
     /// A file cannot be read or written.
     pub fn add_node_setting(&self, name: &str, value: &str) -> Result<(), ClusterError> {
         for member in self.view.members() {
-            let path = self.node_folder(member.id).join(credentials::NODE);
+            let path = self.node_dir(member.id).join(credentials::NODE);
             let text = format!("{}{name} = {value:?}\n", files::read(&path)?.unwrap_or_default());
             files::write(&path, &text, files::PUBLIC)?;
         }
         Ok(())
     }
 
-    /// Writes everything. What was written is removed again if that fails.
+    /// Writes all files, and removes them again on failure.
     fn write_all(
         &self,
         authority: &Authority,
         secret: &str,
-        valid: Valid,
+        validity: ValidityDays,
     ) -> Result<(), ClusterError> {
-        self.try_write_all(authority, secret, valid).inspect_err(|_| self.remove_all())
+        self.try_write_all(authority, secret, validity).inspect_err(|_| self.remove_all())
     }
 
     fn try_write_all(
         &self,
         authority: &Authority,
         secret: &str,
-        valid: Valid,
+        validity: ValidityDays,
     ) -> Result<(), ClusterError> {
-        let Cluster { folder, view } = self;
-        authority.write_key(&folder.join(CA_KEY))?;
-        authority.write_certificate(&folder.join(CA))?;
-        credentials::write_secret(folder, secret)?;
+        let ClusterDir { dir, view } = self;
+        authority.write_key(&dir.join(CA_KEY))?;
+        authority.write_certificate(&dir.join(CA))?;
+        credentials::write_secret(dir, secret)?;
         for member in view.members() {
-            let folder = self.node_folder(member.id);
-            files::make_folder(&folder)?;
-            authority.write_certificate(&folder.join(CA))?;
-            credentials::write_secret(&folder, secret)?;
-            credentials::write_view(&folder, view)?;
+            let dir = self.node_dir(member.id);
+            files::create_private_dir(&dir)?;
+            authority.write_certificate(&dir.join(CA))?;
+            credentials::write_secret(&dir, secret)?;
+            credentials::write_view(&dir, view)?;
             let credentials = NodeCredentials {
                 node: member.id,
                 listen: member.address,
@@ -355,57 +369,57 @@ impl Cluster {
                 view: "",
                 written_by: "`atoll cluster init`",
             };
-            credentials.write(&folder, authority, valid.duration())?;
+            credentials.write(&dir, authority, validity.duration())?;
         }
-        files::make_folder(&folder.join(USERS))?;
+        files::create_private_dir(&dir.join(USERS))?;
         for (name, roles) in
             [(OPERATOR, &[Role::Client, Role::Operator][..]), (CLIENT, &[Role::Client])]
         {
-            let folder = self.user_folder(name);
-            files::make_folder(&folder)?;
-            self.write_user(authority, &folder, name, roles, valid)?;
+            let dir = self.user_dir(name);
+            files::create_private_dir(&dir)?;
+            self.write_user(authority, &dir, name, roles, validity)?;
         }
-        // last: what has a view is a cluster
-        Ok(credentials::write_view(folder, view)?)
+        // Write the view last, because it marks the directory as complete.
+        Ok(credentials::write_view(dir, view)?)
     }
 
     fn write_user(
         &self,
         authority: &Authority,
-        folder: &Path,
+        dir: &Path,
         name: &str,
         roles: &[Role],
-        valid: Valid,
+        validity: ValidityDays,
     ) -> Result<(), ClusterError> {
-        authority.write_certificate(&folder.join(CA))?;
+        authority.write_certificate(&dir.join(CA))?;
         let seeds = self.view.members().iter().map(|member| member.address).collect();
-        let (valid, cluster) = (valid.duration(), self.view.cluster());
-        Ok(credentials::write_user(folder, authority, name, roles, valid, cluster, seeds)?)
+        let (validity, cluster) = (validity.duration(), self.view.cluster());
+        Ok(credentials::write_user(dir, authority, name, roles, validity, cluster, seeds)?)
     }
 
-    /// The folder was empty when we came. That it cannot be emptied again is not worth another error.
+    /// Restores the directory to its initial empty state. Errors are ignored.
     fn remove_all(&self) {
-        let nodes = self.view.members().iter().map(|member| self.node_folder(member.id));
+        let nodes = self.view.members().iter().map(|member| self.node_dir(member.id));
         let others =
-            [CA, CA_KEY, REGISTER, VIEW, CLUSTER_SECRET, USERS].map(|name| self.folder.join(name));
+            [CA, CA_KEY, REGISTER, VIEW, CLUSTER_SECRET, USERS].map(|name| self.dir.join(name));
         for path in nodes.chain(others) {
             let _ = files::remove(&path);
         }
     }
 }
 
-fn check_members(plan: &Plan) -> Result<(), ClusterError> {
+fn check_members(plan: &ClusterSpec) -> Result<(), ClusterError> {
     for (index, member) in plan.members.iter().enumerate() {
         let (node, address) = (member.id, member.address);
         if address.port() == 0 || address.ip().is_unspecified() || address.ip().is_multicast() {
-            return Err(ClusterError::NoAddress { node, address });
+            return Err(ClusterError::UnreachableAddress { node, address });
         }
         for other in &plan.members[..index] {
             if other.id == node {
-                return Err(ClusterError::SameNode { node });
+                return Err(ClusterError::DuplicateNode { node });
             }
             if other.address == address {
-                return Err(ClusterError::SameAddress { one: other.id, other: node, address });
+                return Err(ClusterError::DuplicateAddress { one: other.id, other: node, address });
             }
         }
     }
@@ -416,35 +430,37 @@ fn check_members(plan: &Plan) -> Result<(), ClusterError> {
     Ok(())
 }
 
-/// A user's name becomes a folder's name, and stands beside the names of nodes in `renew`.
+/// Validates a user name. It is used as a directory name and shares a namespace with node names in
+/// `renew`.
 fn check_user_name(name: &str) -> Result<(), ClusterError> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    let is_good = (1..=64).contains(&name.len())
+    let is_valid = (1..=64).contains(&name.len())
         && name.bytes().all(plain)
         && !name.starts_with('-')
         && name.parse::<NodeId>().is_err()
-        && !matches!(name.parse(), Ok(Certificates::One(_))); // it could not be revoked
-    if is_good { Ok(()) } else { Err(ClusterError::UserName { name: name.to_owned() }) }
+        // It would be parsed as a serial number when revoking.
+        && !matches!(name.parse(), Ok(CertificateSelector::BySerial(_)));
+    if is_valid { Ok(()) } else { Err(ClusterError::UserName { name: name.to_owned() }) }
 }
 
-/// Makes sure that there is an empty folder.
-pub(crate) fn claim(folder: &Path) -> Result<(), ClusterError> {
-    if !entries(folder)?.is_empty() || folder.is_file() {
-        return Err(ClusterError::NotEmpty { folder: folder.to_owned() });
+/// Creates the directory if needed, and fails unless it is empty.
+pub(crate) fn ensure_empty_dir(dir: &Path) -> Result<(), ClusterError> {
+    if !entries(dir)?.is_empty() || dir.is_file() {
+        return Err(ClusterError::NotEmpty { dir: dir.to_owned() });
     }
-    Ok(files::make_folder(folder)?)
+    Ok(files::create_private_dir(dir)?)
 }
 
-fn folders_in(folder: &Path) -> Result<Vec<String>, FileError> {
-    let mut names = entries(folder)?;
-    names.retain(|name| folder.join(name).is_dir());
+fn subdirectories(dir: &Path) -> Result<Vec<String>, FileError> {
+    let mut names = entries(dir)?;
+    names.retain(|name| dir.join(name).is_dir());
     Ok(names)
 }
 
-/// The names in a folder; none if there is no folder.
-fn entries(folder: &Path) -> Result<Vec<String>, FileError> {
+/// Returns the names in a directory, or none if it does not exist.
+fn entries(dir: &Path) -> Result<Vec<String>, FileError> {
     let read = || -> io::Result<Vec<String>> {
-        fs::read_dir(folder)?
+        fs::read_dir(dir)?
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
             .collect()
     };
@@ -454,6 +470,6 @@ fn entries(folder: &Path) -> Result<Vec<String>, FileError> {
         {
             Ok(Vec::new())
         }
-        read => read.map_err(FileError::of("read", folder)),
+        read => read.map_err(FileError::context("read", dir)),
     }
 }

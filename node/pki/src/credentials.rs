@@ -1,4 +1,4 @@
-//! The single files: what is made once for a cluster, what a node needs, what a user needs.
+//! Writes the individual credential files of a cluster, a node and a user.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -10,13 +10,13 @@ use data_encoding::HEXLOWER;
 
 use crate::files::{self, FileError, PUBLIC, SECRET};
 
-/// Why a file could not be written.
+/// An error from writing credentials.
 #[derive(Debug, thiserror::Error)]
-pub enum CredentialsError {
-    /// A file.
+pub enum WriteCredentialsError {
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A certificate.
+    /// A certificate could not be issued.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
 }
@@ -25,7 +25,7 @@ pub enum CredentialsError {
 pub const CA: &str = "ca.pem";
 /// The authority's key.
 pub const CA_KEY: &str = "ca.key";
-/// The first view.
+/// The initial view.
 pub const VIEW: &str = "view.json";
 /// The cluster's secret.
 pub const CLUSTER_SECRET: &str = "cluster.secret";
@@ -42,7 +42,7 @@ pub const USER_CERTIFICATE: &str = "user.pem";
 /// A user's key.
 pub const USER_KEY: &str = "user.key";
 
-/// A new secret, as its file has it: 64 hex digits.
+/// Generates a cluster secret in its file format: 64 hex digits and a newline.
 pub fn new_secret() -> String {
     format!("{}\n", HEXLOWER.encode(&rand::random::<[u8; 32]>()))
 }
@@ -51,48 +51,49 @@ pub fn new_secret() -> String {
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn write_secret(folder: &Path, secret: &str) -> Result<(), FileError> {
-    files::write(&folder.join(CLUSTER_SECRET), secret, SECRET)
+pub fn write_secret(dir: &Path, secret: &str) -> Result<(), FileError> {
+    files::write(&dir.join(CLUSTER_SECRET), secret, SECRET)
 }
 
 /// Writes a view.
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn write_view(folder: &Path, view: &View) -> Result<(), FileError> {
-    let text = serde_json::to_string(view).expect("a view is plain data");
-    files::write(&folder.join(VIEW), &text, PUBLIC)
+pub fn write_view(dir: &Path, view: &View) -> Result<(), FileError> {
+    let text = serde_json::to_string(view).expect("a view is always serializable");
+    files::write(&dir.join(VIEW), &text, PUBLIC)
 }
 
-/// What a node's settings say.
+/// The contents of a node's configuration file.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeCredentials<'a> {
-    /// Which node.
+    /// The node ID.
     pub node: NodeId,
-    /// Where it listens: its address in the view.
+    /// The listen address, which is its address in the view.
     pub listen: SocketAddr,
-    /// Where authority and secret lie, seen from the node's folder: empty, or a path with a `/` at its end.
+    /// The directory of the authority certificate and the secret, relative to the node's directory.
+    /// It is empty or ends with `/`.
     pub common: &'a str,
-    /// Where its first view lies, likewise.
+    /// The directory of the initial view, in the same format.
     pub view: &'a str,
-    /// Who has written it.
+    /// The command that wrote the file, for its header comment.
     pub written_by: &'a str,
 }
 
 impl NodeCredentials<'_> {
-    /// Writes settings, certificate and key of the node into its folder, which must be there.
+    /// Writes the node's configuration, certificate and key into an existing directory.
     ///
     /// # Errors
-    /// See [`CredentialsError`].
+    /// See [`WriteCredentialsError`].
     pub fn write(
         &self,
-        folder: &Path,
+        dir: &Path,
         authority: &Authority,
-        valid: Duration,
-    ) -> Result<(), CredentialsError> {
-        let (certificate, key) = (folder.join(NODE_CERTIFICATE), folder.join(NODE_KEY));
-        authority.issue_node(self.node, valid, &certificate, &key)?;
-        Ok(files::write(&folder.join(NODE), &self.settings(), PUBLIC)?)
+        validity: Duration,
+    ) -> Result<(), WriteCredentialsError> {
+        let (certificate, key) = (dir.join(NODE_CERTIFICATE), dir.join(NODE_KEY));
+        authority.issue_node(self.node, validity, &certificate, &key)?;
+        Ok(files::write(&dir.join(NODE), &self.settings(), PUBLIC)?)
     }
 
     pub(crate) fn settings(&self) -> String {
@@ -114,30 +115,31 @@ key = \"{NODE_KEY}\"
     }
 }
 
-/// Writes certificate, key and profile of a user into a folder, which must be there and hold `ca.pem` already.
+/// Writes a user's certificate, key and profile into an existing directory that already contains
+/// `ca.pem`.
 ///
 /// # Errors
-/// See [`CredentialsError`].
+/// See [`WriteCredentialsError`].
 pub fn write_user(
-    folder: &Path,
+    dir: &Path,
     authority: &Authority,
     name: &str,
     roles: &[Role],
-    valid: Duration,
+    validity: Duration,
     cluster: ClusterId,
     seeds: Vec<SocketAddr>,
-) -> Result<(), CredentialsError> {
-    let (certificate, key) = (folder.join(USER_CERTIFICATE), folder.join(USER_KEY));
-    authority.issue_user_named(name, roles, valid, &certificate, &key)?;
-    Ok(write_profile(folder, cluster, seeds)?)
+) -> Result<(), WriteCredentialsError> {
+    let (certificate, key) = (dir.join(USER_CERTIFICATE), dir.join(USER_KEY));
+    authority.issue_user_named(name, roles, validity, &certificate, &key)?;
+    Ok(write_profile(dir, cluster, seeds)?)
 }
 
-/// Writes the profile of a user whose certificate and key lie in the same folder.
+/// Writes the profile of a user whose certificate and key are in the same directory.
 ///
 /// # Errors
 /// The file cannot be written.
 pub fn write_profile(
-    folder: &Path,
+    dir: &Path,
     cluster: ClusterId,
     seeds: Vec<SocketAddr>,
 ) -> Result<(), FileError> {
@@ -149,6 +151,6 @@ pub fn write_profile(
         key: USER_KEY.into(),
         file: None,
     };
-    let text = toml::to_string(&profile).expect("a profile is plain data");
-    files::write(&folder.join(PROFILE), &text, PUBLIC)
+    let text = toml::to_string(&profile).expect("a profile is always serializable");
+    files::write(&dir.join(PROFILE), &text, PUBLIC)
 }

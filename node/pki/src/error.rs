@@ -1,167 +1,169 @@
-//! What can go wrong with the folder of a cluster, and what to do about it.
+//! Errors from operations on a cluster directory, with hints for resolving them.
 
 use std::{net::SocketAddr, path::PathBuf};
 
 use atoll_ring::{NodeId, ViewError};
 use atoll_transport::AuthorityError;
 
-use crate::{CredentialsError, FileError, Valid};
+use crate::{FileError, ValidityDays, WriteCredentialsError};
 
-/// What was asked of a cluster's folder cannot be done. Nothing was changed, but for [`ClusterError::File`] and
-/// [`ClusterError::Authority`]: of several certificates those before the one that failed are signed.
+/// An error from an operation on a cluster directory. Nothing was changed, except with
+/// [`ClusterError::File`] and [`ClusterError::Authority`], where the certificates before the failed
+/// one have been signed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// The folder holds something.
-    #[error("{} is not empty; nothing was written", folder.display())]
+    /// The target directory is not empty.
+    #[error("{} is not empty; nothing was written", dir.display())]
     NotEmpty {
-        /// The folder.
-        folder: PathBuf,
+        /// The directory.
+        dir: PathBuf,
     },
-    /// There is no cluster in the folder.
-    #[error("{} holds no cluster: it has no {missing}", folder.display())]
+    /// The directory is not a cluster directory.
+    #[error("{} is not a cluster directory: {missing} is missing", dir.display())]
     NoCluster {
-        /// The folder.
-        folder: PathBuf,
-        /// The first file that is missing.
+        /// The directory.
+        dir: PathBuf,
+        /// The first missing file.
         missing: &'static str,
     },
-    /// The view in the folder cannot be read.
-    #[error("{} is damaged: {reason}", path.display())]
-    Damaged {
+    /// A file in the directory is corrupt.
+    #[error("{} is corrupt: {reason}", path.display())]
+    Corrupt {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
-    /// The authority's key is not in the folder.
-    #[error("{} is not there, and nothing can be signed without it", path.display())]
+    /// The authority's key is missing.
+    #[error("cannot sign certificates: the authority's key {} is missing", path.display())]
     NoKey {
-        /// Where it should be.
+        /// The expected path.
         path: PathBuf,
     },
-    /// Two nodes have one name.
-    #[error("{node} is named twice; each node has a name of its own")]
-    SameNode {
+    /// Two nodes have the same name.
+    #[error("{node} is listed twice; node names must be unique")]
+    DuplicateNode {
         /// The name.
         node: NodeId,
     },
-    /// Two nodes have one address.
+    /// Two nodes have the same address.
     #[error("{one} and {other} have the same address {address}")]
-    SameAddress {
-        /// One of them.
+    DuplicateAddress {
+        /// The first node.
         one: NodeId,
-        /// The other.
+        /// The second node.
         other: NodeId,
         /// Their address.
         address: SocketAddr,
     },
-    /// Nobody can reach a node there.
-    #[error("{node} cannot be reached at {address}: write the address that the other hosts use")]
-    NoAddress {
+    /// The address is not reachable from other hosts.
+    #[error("{node} cannot be reached at {address}; specify the address that the other hosts use")]
+    UnreachableAddress {
         /// The node.
         node: NodeId,
-        /// What was given.
+        /// The given address.
         address: SocketAddr,
     },
-    /// Too few nodes for the replicas.
-    #[error("{replicas} replicas of each key need as many nodes, and there are {nodes}")]
+    /// There are fewer nodes than replicas.
+    #[error("{replicas} replicas need at least as many nodes, but the cluster has {nodes}")]
     Replicas {
-        /// What was asked for, or the default.
+        /// The requested or default replication factor.
         replicas: u8,
-        /// Nodes there are.
+        /// The number of nodes.
         nodes: usize,
     },
-    /// The planner refuses.
+    /// The view is invalid.
     #[error(transparent)]
     View(#[from] ViewError),
-    /// A certificate cannot be good for so long.
-    #[error("{days} days: a certificate is good for 1 to {} days", Valid::DAYS_MAX)]
+    /// The certificate validity is out of range.
+    #[error("invalid validity of {days} days: must be 1 to {} days", ValidityDays::DAYS_MAX)]
     Days {
-        /// What was asked for.
+        /// The requested number of days.
         days: u32,
     },
-    /// A user cannot be called so.
+    /// The user name is invalid.
     #[error(
-        "{name:?} is no name for a user: 1 to 64 letters, digits, - and _, and not what a node or a serial number looks like"
+        "invalid user name {name:?}: use 1 to 64 letters, digits, - and _, and avoid names \
+             that look like a node or a serial number"
     )]
     UserName {
-        /// What was asked for.
+        /// The requested name.
         name: String,
     },
-    /// There is a user of that name.
-    #[error("{} is there already", folder.display())]
+    /// A user with this name exists.
+    #[error("{} already exists", dir.display())]
     UserExists {
-        /// Its folder.
-        folder: PathBuf,
-        /// Its name.
+        /// The user's directory.
+        dir: PathBuf,
+        /// The user's name.
         name: String,
     },
-    /// There is nobody of that name.
-    #[error("{} has no {name}: it has {}", folder.display(), known.join(", "))]
+    /// No node or user has this name.
+    #[error("{} has no node or user named {name}; it has {}", dir.display(), known.join(", "))]
     Unknown {
-        /// The folder.
-        folder: PathBuf,
-        /// What was asked for.
+        /// The cluster directory.
+        dir: PathBuf,
+        /// The requested name.
         name: String,
-        /// Who there is.
+        /// The existing names.
         known: Vec<String>,
     },
-    /// The id belongs or belonged to a node, or a certificate for it was given out.
-    #[error("{node} was given to a node before, and an id is never given twice")]
-    NodeSeen {
-        /// Which.
+    /// The ID belongs or belonged to a node, or a certificate was issued for it.
+    #[error("the node ID {node} has already been used, and IDs cannot be reused")]
+    NodeIdUsed {
+        /// The requested ID.
         node: NodeId,
     },
-    /// A file is in the way.
-    #[error("{} is there already; nothing was written", path.display())]
+    /// The output file already exists.
+    #[error("{} already exists; nothing was written", path.display())]
     FileExists {
-        /// Which.
+        /// The file.
         path: PathBuf,
     },
-    /// A file.
+    /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A certificate.
+    /// A certificate operation failed.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
 }
 
-impl From<CredentialsError> for ClusterError {
-    fn from(error: CredentialsError) -> Self {
+impl From<WriteCredentialsError> for ClusterError {
+    fn from(error: WriteCredentialsError) -> Self {
         match error {
-            CredentialsError::File(error) => ClusterError::File(error),
-            CredentialsError::Authority(error) => ClusterError::Authority(error),
+            WriteCredentialsError::File(error) => ClusterError::File(error),
+            WriteCredentialsError::Authority(error) => ClusterError::Authority(error),
         }
     }
 }
 
 impl ClusterError {
-    /// What to do about it.
+    /// Returns a suggestion for resolving the error, if there is one.
     #[must_use]
     pub fn hint(&self) -> Option<String> {
         match self {
-            ClusterError::NotEmpty { .. } => Some("name a folder that is not there yet".into()),
-            ClusterError::NoCluster { .. } => {
-                Some("name the folder that `atoll cluster init` has made".into())
+            ClusterError::NotEmpty { .. } => {
+                Some("specify a directory that does not exist yet".into())
             }
-            ClusterError::NoKey { path } => Some(format!(
-                "bring the key back from where it is kept, with mode 600, as {}",
-                path.display()
-            )),
+            ClusterError::NoCluster { .. } => {
+                Some("specify the directory that `atoll cluster init` created".into())
+            }
+            ClusterError::NoKey { path } => {
+                Some(format!("copy the key back to {}, with mode 600", path.display()))
+            }
             ClusterError::Replicas { replicas, nodes } => {
-                Some(format!("--replicas {nodes}, or --node {replicas} times"))
+                Some(format!("use --replicas {nodes}, or specify --node {replicas} times"))
             }
             ClusterError::UserExists { name, .. } => Some(format!(
-                "another --name or --out; or, for a new certificate: atoll cluster renew DIR {name}"
+                "choose another --name or --out, or renew the certificate: atoll cluster \
+                     renew DIR {name}"
             )),
-            ClusterError::NodeSeen { .. } => {
-                Some("leave out --node: the next free id is taken".into())
-            }
-            ClusterError::FileExists { .. } => Some("another --out".into()),
-            ClusterError::Damaged { .. }
-            | ClusterError::SameNode { .. }
-            | ClusterError::SameAddress { .. }
-            | ClusterError::NoAddress { .. }
+            ClusterError::NodeIdUsed { .. } => Some("omit --node to use the next free ID".into()),
+            ClusterError::FileExists { .. } => Some("choose another --out".into()),
+            ClusterError::Corrupt { .. }
+            | ClusterError::DuplicateNode { .. }
+            | ClusterError::DuplicateAddress { .. }
+            | ClusterError::UnreachableAddress { .. }
             | ClusterError::View(_)
             | ClusterError::Days { .. }
             | ClusterError::UserName { .. }

@@ -1,4 +1,4 @@
-//! Files that are written whole or not at all, and never with wider permissions than they shall have.
+//! Atomic file writes that never expose a file with wider permissions than intended.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -9,84 +9,85 @@ use std::{
 
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
 
-/// A file or folder could not be handled.
+/// A failed file or directory operation.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {deed} {}: {source}", path.display())]
+#[error("cannot {operation} {}: {source}", path.display())]
 pub struct FileError {
-    /// What was to be done: `read`, `write` and so on.
-    pub deed: &'static str,
-    /// With what.
+    /// The operation, such as `read` or `write`.
+    pub operation: &'static str,
+    /// The file or directory.
     pub path: PathBuf,
-    /// Why not.
+    /// The cause.
     pub source: io::Error,
 }
 
 impl FileError {
-    /// Turns an error of the system into one that says what was to be done with what.
-    pub fn of(deed: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
+    /// Returns a function that adds the operation and path to an I/O error.
+    pub fn context(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
         let path = path.to_owned();
-        move |source| FileError { deed, path, source }
+        move |source| FileError { operation, path, source }
     }
 }
 
-/// For everybody to read.
+/// The mode of world-readable files.
 pub const PUBLIC: u32 = 0o644;
 
-/// For its owner only.
+/// The mode of files that only their owner can access.
 pub const SECRET: u32 = 0o600;
 
-/// Writes a file beside its place, makes it durable and moves it there.
+/// Writes a temporary file, syncs it, and renames it to `path`.
 pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), FileError> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
-    let beside = PathBuf::from(beside);
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".new");
+    let temporary = PathBuf::from(temporary);
     let write = || {
-        // what a crash left there could have wider permissions
-        match fs::remove_file(&beside) {
+        // A file left by a crash could have wider permissions.
+        match fs::remove_file(&temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
         }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&beside, path)?;
-        File::open(folder_of(path))?.sync_all()
+        fs::rename(&temporary, path)?;
+        File::open(parent_dir(path))?.sync_all()
     };
-    write().map_err(FileError::of("write", path))
+    write().map_err(FileError::context("write", path))
 }
 
-/// The folder a file lies in; that of a bare name is the current one.
-pub fn folder_of(path: &Path) -> &Path {
+/// Returns the directory that contains a file, or `.` for a bare file name.
+pub fn parent_dir(path: &Path) -> &Path {
     match path.parent() {
-        Some(folder) if folder != Path::new("") => folder,
+        Some(dir) if dir != Path::new("") => dir,
         Some(_) | None => Path::new("."),
     }
 }
 
-/// The text of a file, `None` if it is not there.
+/// Reads a text file. Returns `None` if it does not exist.
 pub fn read(path: &Path) -> Result<Option<String>, FileError> {
     match small_file::read_text(path, VIEW_BYTES_MAX) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(FileError::of("read", path)(error)),
+        Err(error) => Err(FileError::context("read", path)(error)),
     }
 }
 
-/// Makes a folder for its owner only, and those above it as the system likes.
-pub fn make_folder(path: &Path) -> Result<(), FileError> {
+/// Creates a directory that only its owner can access. Missing parents get the default permissions.
+pub fn create_private_dir(path: &Path) -> Result<(), FileError> {
     let make = || {
-        if let Some(above) = path.parent() {
-            fs::create_dir_all(above)?;
+        if let Some(parent) = path.parent() {
+            fs::create_dir_all(parent)?;
         }
         match fs::DirBuilder::new().mode(0o700).create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
-            made => made,
+            result => result,
         }
     };
-    make().map_err(FileError::of("make the folder", path))
+    make().map_err(FileError::context("create the directory", path))
 }
 
-/// Removes a file or a folder with all that is in it; it need not be there.
+/// Removes a file or a directory tree. A missing path is not an error.
 pub fn remove(path: &Path) -> Result<(), FileError> {
     let removed = match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
@@ -95,6 +96,6 @@ pub fn remove(path: &Path) -> Result<(), FileError> {
     };
     match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(FileError::of("remove", path)),
+        removed => removed.map_err(FileError::context("remove", path)),
     }
 }

@@ -1,11 +1,12 @@
-//! The file with which a new node joins: all that its host needs, written where the authority's key lies.
+//! The join file, which contains everything that a new node needs. It is created on the host that
+//! has the authority's key.
 //!
 //! ```toml
 //! format = 1
 //! cluster = "0f3a…"                  # 32 hex digits
-//! node = "n4"                        # the id that was kept for it
-//! invitation = "9c41…"               # 32 hex digits; good once
-//! expires_ms = 1795000000000         # then the invitation is void
+//! node = "n4"                        # the ID reserved for the node
+//! invitation = "9c41…"               # 32 hex digits; single use
+//! expires_ms = 1795000000000         # expiry of the invitation
 //! seeds = ["10.0.0.1:7400"]          # members to register with
 //! cluster_secret = "77d0…"           # 64 hex digits
 //! ca = "-----BEGIN …"                # PEM, as are certificate and key
@@ -13,9 +14,10 @@
 //! key = "-----BEGIN …"
 //! ```
 //!
-//! Whoever has the file can be that node, so it is for its owner only and is refused if others can read it. The key of the
-//! authority is not in it. [`Cluster::invite`] writes it, [`JoinFile::unpack`] lays out the node's folder, which
-//! [`NewNode::finish`] makes complete once the node is registered.
+//! The file contains the node's private key, so it is rejected if other users can read it. It does
+//! not contain the authority's key. [`ClusterDir::invite`] writes it, [`JoinFile::unpack`] creates
+//! the node's directory, and [`NewNode::finish`] completes the directory once the node is
+//! registered.
 
 use std::{
     net::SocketAddr,
@@ -33,22 +35,22 @@ use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Cluster, ClusterError, Valid,
-    cluster::claim,
+    ClusterDir, ClusterError, ValidityDays,
+    cluster::ensure_empty_dir,
     credentials::{self, CA, CLUSTER_SECRET, NODE, NODE_CERTIFICATE, NODE_KEY, VIEW},
     files::{self, FileError, PUBLIC, SECRET},
 };
 
-/// What a new node needs to join.
+/// The credentials and invitation of a joining node.
 #[derive(Clone)]
 pub struct JoinFile {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The id kept for it.
+    /// The ID reserved for the node.
     pub node: NodeId,
-    /// What it shows, once.
+    /// The single-use invitation token.
     pub invitation: [u8; 16],
-    /// Milliseconds since 1970 after which the invitation is void.
+    /// The expiry time of the invitation in milliseconds since 1970.
     pub expires_ms: u64,
     /// Members to register with.
     pub seeds: Vec<SocketAddr>,
@@ -58,10 +60,10 @@ pub struct JoinFile {
     key: String,
 }
 
-/// The file as it is written.
+/// The TOML representation of a join file.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Document {
+struct JoinFileToml {
     format: u32,
     cluster: ClusterId,
     node: String,
@@ -74,74 +76,77 @@ struct Document {
     key: String,
 }
 
-/// Only the part that every format has.
+/// The part of the file that all format versions share.
 #[derive(Deserialize)]
-struct Numbered {
+struct JoinFileVersion {
     format: u32,
 }
 
 const FORMAT: u32 = 1;
 
 const HEADING: &str = "\
-# What a new node needs to join its cluster, once: atoll cluster join FILE --listen IP:PORT --dir DIR
-# Whoever has this file can be that node. Remove it when the node has joined.
+# Single-use join file for a new node: atoll cluster join FILE --listen IP:PORT --dir DIR
+# It contains the node's private key. Delete it after the node has joined.
 ";
 
-/// Why a join file cannot be used. Nothing was changed.
+/// The reason why a join file cannot be used. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFileError {
-    /// It cannot be read, or others can read it.
+    /// The file is inaccessible, or readable by other users.
     #[error(transparent)]
     Exposed(#[from] atoll_transport::IdentityError),
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
-    /// It is none.
-    #[error("{} is no join file: {reason}", path.display())]
+    /// The file is malformed.
+    #[error("{} is not a valid join file: {reason}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
-    /// Its time is over.
+    /// The invitation has expired.
     #[error("this join file expired {ago_s} s ago")]
     Expired {
-        /// Seconds since then.
+        /// Seconds since the expiry.
         ago_s: u64,
     },
 }
 
-impl Cluster {
-    /// The next id that no node has or had, as far as the view and this folder know: a certificate in the folder may be in
-    /// somebody's hands even if its node never came.
+impl ClusterDir {
+    /// Returns the next node ID that is unused according to the view and this directory. An ID with
+    /// a certificate counts as used even if its node never joined.
     ///
     /// # Errors
-    /// The folder cannot be read.
-    pub fn next_node(&self, now: &View) -> Result<NodeId, ClusterError> {
+    /// Fails if the directory cannot be read.
+    pub fn next_node(&self, view: &View) -> Result<NodeId, ClusterError> {
         let named = self.names()?;
         let named = named.iter().filter_map(|name| name.parse::<NodeId>().ok());
-        let highest = named.chain(seen(now)).max();
+        let highest = named.chain(used_node_ids(view)).max();
         Ok(NodeId(highest.map_or(1, |node| node.0 + 1)))
     }
 
-    /// Whether an id may be given to a new node.
+    /// Checks that an ID can be assigned to a new node.
     ///
     /// # Errors
-    /// [`ClusterError::NodeSeen`], or the folder cannot be read.
-    pub fn check_unseen(&self, node: NodeId, now: &View) -> Result<(), ClusterError> {
-        if self.names()?.contains(&node.to_string()) || seen(now).any(|other| other == node) {
-            return Err(ClusterError::NodeSeen { node });
+    /// [`ClusterError::NodeIdUsed`], or the directory cannot be read.
+    pub fn check_unused(&self, node: NodeId, view: &View) -> Result<(), ClusterError> {
+        if self.names()?.contains(&node.to_string())
+            || used_node_ids(view).any(|other| other == node)
+        {
+            return Err(ClusterError::NodeIdUsed { node });
         }
         Ok(())
     }
 
-    /// Whether nodes can be signed for here and a join file be written there, before anything is promised to anybody.
+    /// Checks that certificates can be signed and that `out` can be written. Call it before
+    /// committing an invitation.
     ///
     /// # Errors
     /// [`ClusterError::NoKey`], [`ClusterError::FileExists`], or the key cannot be used.
@@ -150,12 +155,12 @@ impl Cluster {
         if out.exists() {
             return Err(ClusterError::FileExists { path: out.to_owned() });
         }
-        std::fs::metadata(files::folder_of(out)).map_err(FileError::of("write", out))?;
+        std::fs::metadata(files::parent_dir(out)).map_err(FileError::context("write", out))?;
         Ok(())
     }
 
-    /// Writes the join file of a node that was invited. Its certificate stays in the folder, so that it can be renewed; its
-    /// key does not.
+    /// Writes the join file of an invited node. The certificate stays in this directory so that it
+    /// can be renewed, but the key is removed.
     ///
     /// # Errors
     /// See [`ClusterError`].
@@ -164,39 +169,40 @@ impl Cluster {
         node: NodeId,
         invitation: [u8; 16],
         expires_ms: u64,
-        now: &View,
-        valid: Valid,
+        view: &View,
+        validity: ValidityDays,
         out: &Path,
     ) -> Result<(), ClusterError> {
         let authority = self.authority()?;
-        let folder = self.node_folder(node);
-        files::make_folder(&folder)?;
-        let (certificate, key) = (folder.join(NODE_CERTIFICATE), folder.join(NODE_KEY));
-        authority.issue_node(node, valid.duration(), &certificate, &key)?;
+        let dir = self.node_dir(node);
+        files::create_private_dir(&dir)?;
+        let (certificate, key) = (dir.join(NODE_CERTIFICATE), dir.join(NODE_KEY));
+        authority.issue_node(node, validity.duration(), &certificate, &key)?;
         let text = |path: &Path| -> Result<String, ClusterError> {
-            let none = || ClusterError::Damaged { path: path.to_owned(), reason: "missing".into() };
-            files::read(path)?.ok_or_else(none)
+            let missing =
+                || ClusterError::Corrupt { path: path.to_owned(), reason: "missing".into() };
+            files::read(path)?.ok_or_else(missing)
         };
-        let document = Document {
+        let document = JoinFileToml {
             format: FORMAT,
-            cluster: now.cluster(),
+            cluster: view.cluster(),
             node: node.to_string(),
             invitation: HEXLOWER.encode(&invitation),
             expires_ms,
-            seeds: now.members().iter().map(|member| member.address).collect(),
+            seeds: view.members().iter().map(|member| member.address).collect(),
             cluster_secret: text(&self.file(CLUSTER_SECRET))?.trim().to_owned(),
             ca: text(&self.file(CA))?,
             certificate: text(&certificate)?,
             key: text(&key)?,
         };
         files::remove(&key)?;
-        let document = toml::to_string(&document).expect("plain data");
+        let document = toml::to_string(&document).expect("a join file is always serializable");
         Ok(files::write(out, &format!("{HEADING}{document}"), SECRET)?)
     }
 }
 
-/// Every id that the view knows to be given.
-fn seen(view: &View) -> impl Iterator<Item = NodeId> {
+/// Returns all node IDs that the view records as used.
+fn used_node_ids(view: &View) -> impl Iterator<Item = NodeId> {
     let members = view.members().iter().map(|member| member.id);
     let removed = view.removed().iter().map(|gone| gone.id);
     let invited = view.invitations().iter().map(|open| open.node);
@@ -213,33 +219,35 @@ impl JoinFile {
         check_private(path)?;
         let text = small_file::read_text(path, SETTINGS_BYTES_MAX)
             .map_err(|source| JoinFileError::Read { path: path.to_owned(), source })?;
-        let in_short = |error: toml::de::Error| malformed(small_file::in_short(error));
-        let Numbered { format } = toml::from_str(&text).map_err(in_short)?;
+        let parse_error = |error: toml::de::Error| malformed(small_file::truncate_message(error));
+        let JoinFileVersion { format } = toml::from_str(&text).map_err(parse_error)?;
         if format != FORMAT {
-            return Err(malformed(format!("format {format}; this program reads format {FORMAT}")));
+            return Err(malformed(format!(
+                "format {format} is not supported; this version reads format {FORMAT}"
+            )));
         }
-        let read: Document = toml::from_str(&text).map_err(in_short)?;
-        let invitation = HEXLOWER.decode(read.invitation.as_bytes()).ok();
+        let document: JoinFileToml = toml::from_str(&text).map_err(parse_error)?;
+        let invitation = HEXLOWER.decode(document.invitation.as_bytes()).ok();
         let invitation = invitation.and_then(|bytes| bytes.try_into().ok());
         Ok(JoinFile {
-            cluster: read.cluster,
-            node: read.node.parse().map_err(|error: IdError| malformed(error.to_string()))?,
+            cluster: document.cluster,
+            node: document.node.parse().map_err(|error: IdError| malformed(error.to_string()))?,
             invitation: invitation
-                .ok_or_else(|| malformed("the invitation has not 32 hex digits".into()))?,
-            expires_ms: read.expires_ms,
-            seeds: read.seeds,
-            cluster_secret: read.cluster_secret,
-            ca: read.ca,
-            certificate: read.certificate,
-            key: read.key,
+                .ok_or_else(|| malformed("the invitation must have 32 hex digits".into()))?,
+            expires_ms: document.expires_ms,
+            seeds: document.seeds,
+            cluster_secret: document.cluster_secret,
+            ca: document.ca,
+            certificate: document.certificate,
+            key: document.key,
         })
     }
 
-    /// Refuses a file whose time is over, by our own clock; who leads the log looks at its own.
+    /// Checks the expiry against the local clock. The Raft leader also checks it against its own.
     ///
     /// # Errors
     /// [`JoinFileError::Expired`].
-    pub fn check_time(&self, now: SystemTime) -> Result<(), JoinFileError> {
+    pub fn check_expiry(&self, now: SystemTime) -> Result<(), JoinFileError> {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         match now.checked_sub(u128::from(self.expires_ms)) {
             None | Some(0) => Ok(()),
@@ -250,21 +258,21 @@ impl JoinFile {
         }
     }
 
-    /// Lays out the folder of the node, as far as that can be done before it is registered. The folder must be empty or not
-    /// there.
+    /// Writes the files that the node needs before registration. The directory must be empty or
+    /// nonexistent.
     ///
     /// # Errors
     /// See [`ClusterError`].
-    pub fn unpack(&self, folder: &Path) -> Result<NewNode, ClusterError> {
-        claim(folder)?;
-        let new = NewNode { folder: folder.to_owned(), node: self.node };
+    pub fn unpack(&self, dir: &Path) -> Result<NewNode, ClusterError> {
+        ensure_empty_dir(dir)?;
+        let new = NewNode { dir: dir.to_owned(), node: self.node };
         let written = (|| {
             let write =
-                |name: &str, text: &str, mode: u32| files::write(&folder.join(name), text, mode);
+                |name: &str, text: &str, mode: u32| files::write(&dir.join(name), text, mode);
             write(CA, &self.ca, PUBLIC)?;
             write(NODE_CERTIFICATE, &self.certificate, PUBLIC)?;
             write(NODE_KEY, &self.key, SECRET)?;
-            credentials::write_secret(folder, &format!("{}\n", self.cluster_secret))
+            credentials::write_secret(dir, &format!("{}\n", self.cluster_secret))
         })();
         if let Err(error) = written {
             new.remove();
@@ -273,34 +281,35 @@ impl JoinFile {
         Ok(new)
     }
 
-    /// How the host speaks with the cluster: as the node that it shall become.
+    /// Returns a profile for connecting to the cluster with the new node's identity.
     #[must_use]
-    pub fn profile(&self, folder: &Path) -> Profile {
+    pub fn profile(&self, dir: &Path) -> Profile {
         Profile {
             cluster: self.cluster,
             seeds: self.seeds.clone(),
-            ca: folder.join(CA),
-            certificate: folder.join(NODE_CERTIFICATE),
-            key: folder.join(NODE_KEY),
+            ca: dir.join(CA),
+            certificate: dir.join(NODE_CERTIFICATE),
+            key: dir.join(NODE_KEY),
             file: None,
         }
     }
 }
 
-/// The folder of a node that has its credentials and is not registered yet.
+/// The directory of a node that has credentials but is not registered yet.
 #[derive(Debug)]
 pub struct NewNode {
-    folder: PathBuf,
+    dir: PathBuf,
     node: NodeId,
 }
 
 impl NewNode {
-    /// Writes what the node starts with: the view that knows it, then its settings. Gives the settings.
+    /// Writes the view that includes the node, and then its configuration. Returns the path of the
+    /// configuration.
     ///
     /// # Errors
     /// A file cannot be written.
     pub fn finish(&self, view: &View, listen: SocketAddr) -> Result<PathBuf, FileError> {
-        credentials::write_view(&self.folder, view)?;
+        credentials::write_view(&self.dir, view)?;
         let settings = credentials::NodeCredentials {
             node: self.node,
             listen,
@@ -308,16 +317,16 @@ impl NewNode {
             view: "",
             written_by: "`atoll cluster join`",
         };
-        let path = self.folder.join(NODE);
+        let path = self.dir.join(NODE);
         files::write(&path, &settings.settings(), PUBLIC)?;
         Ok(path)
     }
 
-    /// Takes everything back: the node was not registered. That it cannot be is not worth another error.
+    /// Removes the files after a failed registration. Errors are ignored.
     pub fn remove(&self) {
         for name in [CA, NODE_CERTIFICATE, NODE_KEY, CLUSTER_SECRET, VIEW, NODE] {
-            let _ = files::remove(&self.folder.join(name));
+            let _ = files::remove(&self.dir.join(name));
         }
-        let _ = std::fs::remove_dir(&self.folder);
+        let _ = std::fs::remove_dir(&self.dir);
     }
 }

@@ -1,31 +1,32 @@
-//! What a cluster needs in writing before its nodes can start, and who writes it.
+//! Creation and management of a cluster's certificates and configuration files.
 //!
 //! ```text
 //! for the cluster   ca.pem, ca.key        the authority; the key is needed only to sign
 //!                   view.json             the first view: members, partitions, owners
 //!                   cluster.secret        binds context tokens to the cluster; every node has it
 //! for each node     node.toml             see `atoll_node::NodeConfig`
-//!                   node.pem, node.key    who it is
+//!                   node.pem, node.key    the node's identity
 //! for each user     profile.toml          see `atoll_client::Profile`
-//!                   user.pem, user.key    who he is
+//!                   user.pem, user.key    the user's identity
 //! ```
 //!
-//! [`Cluster`] is a folder with all of this for a cluster on several machines: made once, then used to give out and renew
-//! certificates; [`join`] is the one file that a new node needs. [`credentials`] writes the single files; a testnet, which has its own folder and its own rules, uses the
-//! same. [`files`] is how they are written: whole or not at all, and secrets never readable by others.
+//! [`ClusterDir`] is a directory with all of these files for a multi-host cluster. It is created
+//! once and then used to issue and renew certificates. [`join`] defines the single file that a new
+//! node needs. [`credentials`] writes the individual files and is also used for testnets, which
+//! have their own layout. [`files`] writes files atomically and keeps secrets private.
 //!
-//! What is absent: nothing here talks to a node. A node finds its new certificate by itself, see
+//! This crate never contacts a node. Nodes reload renewed certificates on their own; see
 //! [`atoll_transport::renewal`].
 
 pub mod cluster;
 pub mod credentials;
 mod error;
 pub mod files;
-pub mod home;
 pub mod join;
+pub mod state_dir;
 
-pub use cluster::{Cluster, Plan, Renewed, Valid};
-pub use credentials::CredentialsError;
+pub use cluster::{ClusterDir, ClusterSpec, RenewedCertificate, ValidityDays};
+pub use credentials::WriteCredentialsError;
 pub use error::ClusterError;
 pub use files::FileError;
 pub use join::{JoinFile, JoinFileError, NewNode};

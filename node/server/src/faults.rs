@@ -1,9 +1,9 @@
-//! The options of a node that is to be broken on purpose. `atoll node run` obeys them, `atoll testnet start`,
-//! `restart` and `add` pass them on.
+//! Command-line options for fault injection. `atoll node run` applies them, and
+//! `atoll testnet start`, `restart` and `add` pass them on.
 
 use std::{num::NonZeroU64, sync::Arc};
 
-use atoll_node::{Faults, testing::faulty_store::Deed};
+use atoll_node::{StoreFaults, testing::faulty_store::StoreOperation};
 use clap::Args;
 
 /// An option that injects a fault was given without `--allow-faults`.
@@ -13,60 +13,62 @@ pub struct FaultsNotAllowed {
     option: &'static str,
 }
 
-/// What shall go wrong.
+/// Fault injection options.
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Faults")]
 pub struct FaultArgs {
-    /// Let the node be broken on purpose: by the options below, and by DATA/faults.toml while it runs
+    /// Enable fault injection, through the options below and through DATA/faults.toml while the
+    /// node runs
     #[arg(long)]
     allow_faults: bool,
 
-    /// Fail the N-th write to its storage, counted from this start, and all that follow
+    /// Fail the N-th storage write since startup, and all later ones
     ///
-    /// A commit is one write and then one fsync, however many requests it carries. The first is the start's own.
+    /// A commit is one write followed by one fsync, however many requests it contains. The first
+    /// commit is part of startup.
     #[arg(long, value_name = "N")]
     fail_write: Option<NonZeroU64>,
 
-    /// Fail the N-th fsync of its storage, counted from this start, and all that follow
+    /// Fail the N-th storage fsync since startup, and all later ones
     #[arg(long, value_name = "N")]
     fail_sync: Option<NonZeroU64>,
 }
 
 impl FaultArgs {
-    /// The faults; `None` if they are not allowed.
+    /// Returns the faults to inject, or `None` if fault injection is disabled.
     ///
     /// # Errors
-    /// A fault is asked for and none is allowed.
-    pub fn faults(&self) -> Result<Option<Arc<Faults>>, FaultsNotAllowed> {
-        let asked = self.deeds();
+    /// A fault was requested without `--allow-faults`.
+    pub fn faults(&self) -> Result<Option<Arc<StoreFaults>>, FaultsNotAllowed> {
+        let requested = self.requested_failures();
         if !self.allow_faults {
-            return match asked.first() {
+            return match requested.first() {
                 None => Ok(None),
                 Some(&(option, ..)) => Err(FaultsNotAllowed { option }),
             };
         }
-        let faults = Faults::new();
-        for (_, deed, number) in asked {
-            faults.fail(deed, number);
+        let faults = StoreFaults::new();
+        for (_, operation, number) in requested {
+            faults.fail(operation, number);
         }
         Ok(Some(faults))
     }
 
-    /// The same options for a node that somebody else starts.
+    /// Returns these options as arguments for starting a node.
     pub fn to_arguments(&self) -> Vec<String> {
         let mut arguments: Vec<String> = Vec::new();
         if self.allow_faults {
             arguments.push("--allow-faults".into());
         }
-        for (option, _, number) in self.deeds() {
+        for (option, _, number) in self.requested_failures() {
             arguments.extend([option.into(), number.to_string()]);
         }
         arguments
     }
 
-    fn deeds(&self) -> Vec<(&'static str, Deed, NonZeroU64)> {
-        let write = self.fail_write.map(|number| ("--fail-write", Deed::Write, number));
-        let sync = self.fail_sync.map(|number| ("--fail-sync", Deed::Sync, number));
+    fn requested_failures(&self) -> Vec<(&'static str, StoreOperation, NonZeroU64)> {
+        let write = self.fail_write.map(|number| ("--fail-write", StoreOperation::Write, number));
+        let sync = self.fail_sync.map(|number| ("--fail-sync", StoreOperation::Sync, number));
         write.into_iter().chain(sync).collect()
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{ffi::OsString, io::Write as _, num::NonZeroUsize, path::PathBuf, process::ExitCode};
 
-use atoll_node::{NodeConfig, RunError};
+use atoll_node::{NodeConfig, NodeRunError};
 use clap::Subcommand;
 use futures_util::FutureExt as _;
 use tokio::signal::unix::{SignalKind, signal};
@@ -22,30 +22,34 @@ pub use timers::TimerArgs;
 /// Run a node.
 #[derive(Subcommand)]
 pub enum NodeCommand {
-    /// Run a node in the foreground until it is told to stop
+    /// Run a node in the foreground until it is stopped
     ///
-    /// Logs go to the standard error; ATOLL_LOG sets how much (error, warn, info, debug). SIGTERM and Ctrl-C stop it in
-    /// order: what is acknowledged is on disk either way.
+    /// Logs are written to standard error. Set the level with ATOLL_LOG (error, warn, info, debug).
+    /// SIGTERM and Ctrl-C trigger a graceful shutdown. Acknowledged writes are on disk however the
+    /// node stops.
     #[command(after_help = "\
 Example:
   atolld run --config /etc/atoll/n1/node.toml
 
-`atoll testnet up` writes such files; read one to see every setting.")]
+`atoll testnet up` generates configuration files that show every setting.")]
     Run {
-        /// The node's settings
+        /// The node's configuration file
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
 
-        /// This node has never run: its data directory may be empty, and nothing is missing
+        /// Start the node for the first time: accept an empty data directory without treating it as
+        /// data loss
         #[arg(long)]
         first_start: bool,
 
-        /// Threads for requests, if the settings have no `threads` [default: one per core]
+        /// Number of request threads, unless the configuration sets `threads` [default: one per
+        /// core]
         #[arg(long, env = "ATOLL_THREADS", value_name = "N", value_parser = threads)]
         default_threads: Option<NonZeroUsize>,
 
-        /// If a replica is unreachable after the start: `serve` trusts this node's disk, `wait` keeps
-        /// the node out of strong and strict quorums [default: as in the settings, else serve]
+        /// Behavior if a replica is unreachable after startup: `serve` trusts this node's disk,
+        /// `wait` excludes the node from strong and strict quorums [default: the configured value,
+        /// or serve]
         #[arg(long, env = "ATOLL_UNVERIFIED_START", value_name = "serve|wait")]
         unverified_start: Option<atoll_node::UnverifiedStart>,
 
@@ -114,16 +118,18 @@ pub fn run(command: NodeCommand) -> ExitCode {
     }
 }
 
-fn exit_code(error: &RunError) -> u8 {
+fn exit_code(error: &NodeRunError) -> u8 {
     match error {
-        RunError::Config(_)
-        | RunError::Directory(_)
-        | RunError::Faults { .. }
-        | RunError::Listen { .. }
-        | RunError::Copied { .. } => EXIT_REFUSED,
-        RunError::Threads(_) => EXIT_OTHER,
-        RunError::Removed { .. } => EXIT_REMOVED,
-        RunError::Storage(_) | RunError::Engine { .. } | RunError::Alone(_) => EXIT_STORAGE_FAILED,
+        NodeRunError::Config(_)
+        | NodeRunError::Directory(_)
+        | NodeRunError::Faults { .. }
+        | NodeRunError::Listen { .. }
+        | NodeRunError::Copied { .. } => EXIT_REFUSED,
+        NodeRunError::Threads(_) => EXIT_OTHER,
+        NodeRunError::Removed { .. } => EXIT_REMOVED,
+        NodeRunError::Storage(_) | NodeRunError::Engine { .. } | NodeRunError::Isolated(_) => {
+            EXIT_STORAGE_FAILED
+        }
     }
 }
 
@@ -141,19 +147,21 @@ fn report(code: u8, error: &dyn std::error::Error) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn threads(typed: &str) -> Result<NonZeroUsize, String> {
-    atoll_node::config::threads(typed.parse().map_err(|_| "no whole number")?)
+fn threads(text: &str) -> Result<NonZeroUsize, String> {
+    atoll_node::config::threads(text.parse().map_err(|_| "expected an integer")?)
 }
 
 /// Sends log records to standard error, filtered by `ATOLL_LOG`.
 pub fn init_logging() {
     let levels = std::env::var("ATOLL_LOG").ok().and_then(|levels| levels.parse::<Targets>().ok());
-    let levels = levels.unwrap_or_else(|| QUIET.parse().expect("a test reads it"));
+    let levels = levels
+        .unwrap_or_else(|| DEFAULT_LOG_FILTER.parse().expect("the default log filter is valid"));
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_target(false)
         .with_ansi(false)
-        .log_internal_errors(false); // on stderr, and a full disk there would end the node
+        // These would go to stderr, where a full disk would terminate the node.
+        .log_internal_errors(false);
     tracing_subscriber::registry().with(levels).with(lines).init();
 }
 
@@ -169,16 +177,17 @@ async fn stop_signal() {
     }
 }
 
-/// What is logged unless `ATOLL_LOG` says otherwise. The library of the membership log tells of each vote, and complains of
-/// each message to a voter that is away, twice a second; what comes of it the node says itself, once.
-const QUIET: &str = "info,openraft=error,openraft::replication=off";
+/// The log filter used if `ATOLL_LOG` is not set. openraft logs every vote, and logs every failed
+/// message to an unreachable voter twice per second. The node logs the relevant outcome once
+/// itself.
+const DEFAULT_LOG_FILTER: &str = "info,openraft=error,openraft::replication=off";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_usual_levels_can_be_read() {
-        QUIET.parse::<Targets>().expect("levels");
+    fn default_log_filter_is_valid() {
+        DEFAULT_LOG_FILTER.parse::<Targets>().expect("a valid filter");
     }
 }

@@ -8,7 +8,7 @@ use clap::Args;
 /// Overrides of [`Timers`]. Testnets pass their environment on to the nodes, so tests use the
 /// variables.
 #[derive(Args, Debug)]
-#[command(next_help_heading = "Timers for tests (they need --allow-faults)")]
+#[command(next_help_heading = "Timers for tests (require --allow-faults)")]
 pub struct TimerArgs {
     /// Time after data loss until the node can finish its recovery [default: 60s]
     ///
@@ -16,7 +16,7 @@ pub struct TimerArgs {
     #[arg(long, env = "ATOLL_RECOVERY_DELAY", value_name = "TIME", value_parser = duration, requires = "allow_faults")]
     recovery_delay: Option<Duration>,
 
-    /// Pause between two rounds of tombstone collection [default: 8s]
+    /// Interval between rounds of tombstone garbage collection [default: 8s]
     #[arg(long, env = "ATOLL_GC_PERIOD", value_name = "TIME", value_parser = duration, requires = "allow_faults")]
     gc_period: Option<Duration>,
 }
@@ -26,7 +26,7 @@ impl TimerArgs {
         let default = Timers::default();
         Timers {
             recovery_delay: self.recovery_delay.unwrap_or(default.recovery_delay),
-            collection_period: self.gc_period.unwrap_or(default.collection_period),
+            gc_period: self.gc_period.unwrap_or(default.gc_period),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Which nodes a backup must include.
+//! Determines which nodes a backup must include.
 //!
 //! A decided record of a strong key is stored on a majority of the key's owners, so a backup
 //! contains it if the owners that are missing from the backup do not form a majority. An owner that
@@ -9,23 +9,23 @@ use std::{
     fmt,
 };
 
-use atoll_ring::{NodeId, Owners, Partition, View};
+use atoll_ring::{NodeId, Partition, PartitionOwners, View};
 use atoll_wire::BackupStatus;
 
 use crate::mutation::{self, Mutation};
 
 /// The nodes and buckets of a backup.
 #[derive(Clone, Debug, Default)]
-pub struct Coverage {
+pub struct BackupCoverage {
     /// The included nodes, each with the partitions in which it may have lost strong records.
     pub nodes: BTreeMap<NodeId, BTreeSet<Partition>>,
     /// The distinct combinations of N and "is strong" among the buckets.
     pub buckets: BTreeSet<(u8, bool)>,
 }
 
-/// Partitions of which a backup has too few replicas.
+/// Partitions for which a backup has too few replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Uncovered {
+pub struct CoverageGap {
     /// The N of the affected buckets.
     pub n: u8,
     /// True if the affected buckets are strong.
@@ -38,7 +38,7 @@ pub struct Uncovered {
     pub incomplete: BTreeSet<NodeId>,
 }
 
-impl Coverage {
+impl BackupCoverage {
     /// Includes a node, or adds to what is known about it.
     pub fn add(&mut self, node: NodeId, status: &BackupStatus) {
         self.nodes.entry(node).or_default().extend(status.incomplete_partitions().map(Partition));
@@ -49,17 +49,19 @@ impl Coverage {
     ///
     /// # Errors
     /// Returns the uncovered partitions of the buckets with the smallest affected N.
-    pub fn check(&self, view: &View) -> Result<(), Uncovered> {
+    pub fn check(&self, view: &View) -> Result<(), CoverageGap> {
         if mutation::is_on(Mutation::BackupIgnoresCoverage) {
             return Ok(());
         }
         for (n, is_strong) in self.buckets.iter().copied() {
             let (partitions, absent, incomplete) = Default::default();
-            let mut uncovered = Uncovered { n, is_strong, partitions, absent, incomplete };
+            let mut uncovered = CoverageGap { n, is_strong, partitions, absent, incomplete };
             for partition in view.partitions().all() {
                 match view.owners(partition).first(n) {
-                    Owners::One(owners) => self.check_owners(partition, owners, &mut uncovered),
-                    Owners::Joint { old, new } => {
+                    PartitionOwners::One(owners) => {
+                        self.check_owners(partition, owners, &mut uncovered)
+                    }
+                    PartitionOwners::Joint { old, new } => {
                         self.check_owners(partition, old, &mut uncovered);
                         self.check_owners(partition, new, &mut uncovered);
                     }
@@ -72,7 +74,7 @@ impl Coverage {
         Ok(())
     }
 
-    fn check_owners(&self, partition: Partition, owners: &[NodeId], uncovered: &mut Uncovered) {
+    fn check_owners(&self, partition: Partition, owners: &[NodeId], uncovered: &mut CoverageGap) {
         let is_missing = |owner: &&NodeId| {
             let incomplete = self.nodes.get(*owner);
             incomplete.is_none_or(|set| uncovered.is_strong && set.contains(&partition))
@@ -91,7 +93,7 @@ impl Coverage {
     }
 }
 
-impl fmt::Display for Uncovered {
+impl fmt::Display for CoverageGap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (count, n) = (self.partitions.len(), self.n);
         let (kind, lack) = match self.is_strong {
@@ -99,7 +101,7 @@ impl fmt::Display for Uncovered {
             false => ("buckets", "lack all of their owners"),
         };
         write!(f, "{count} partitions of {kind} with n={n} {lack}")?;
-        let causes = [("not included", &self.absent), ("recovering or damaged", &self.incomplete)];
+        let causes = [("not included", &self.absent), ("recovering or corrupt", &self.incomplete)];
         for (cause, nodes) in causes.into_iter().filter(|(_, nodes)| !nodes.is_empty()) {
             let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
             write!(f, "; {cause}: {}", names.join(", "))?;
@@ -108,4 +110,4 @@ impl fmt::Display for Uncovered {
     }
 }
 
-impl std::error::Error for Uncovered {}
+impl std::error::Error for CoverageGap {}

@@ -25,14 +25,14 @@
 use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use atoll_ring::{MemberState, NodeId, View};
-use atoll_wire::{Backup, BackupPage, BackupStatus, BackupStep};
+use atoll_wire::{BackupPage, BackupRequest, BackupStatus, BackupStep};
 use futures_util::future::{join_all, try_join_all};
 use tokio::task::spawn_blocking;
 
 use super::{
-    coverage::{Coverage, Uncovered},
-    file::{Head, Writer},
-    set::{About, Manifest, NewSet, SetError},
+    coverage::{BackupCoverage, CoverageGap},
+    file::{BackupFileHeader, BackupFileWriter},
+    set::{BackupManifest, BackupMetadata, BackupSetError, BackupSetWriter},
 };
 
 /// The number of attempts to obtain a cut.
@@ -52,7 +52,7 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connection to the cluster that is backed up.
-pub trait Nodes {
+pub trait BackupTransport {
     /// The error of a request.
     type Error;
 
@@ -63,7 +63,7 @@ pub trait Nodes {
     fn call(
         &self,
         node: NodeId,
-        request: Backup,
+        request: BackupRequest,
         timeout: Duration,
     ) -> impl Future<Output = Result<BackupPage, Self::Error>>;
 }
@@ -78,47 +78,47 @@ pub enum BackupError<E> {
     /// The ring changed during every attempt, or this node has a different view than the others.
     RingChanged(NodeId),
     /// Too few owners of some partitions are included.
-    Uncovered(Uncovered),
+    Uncovered(CoverageGap),
     /// A node's file could not be written.
     Write(PathBuf, io::Error),
     /// The manifest could not be written.
-    Set(SetError),
+    Set(BackupSetError),
 }
 
 /// Snapshots that the nodes hold and that form a consistent cut.
 #[derive(Debug)]
-pub struct Cut {
+pub struct ConsistentCut {
     backup: u128,
     /// The view that every snapshot contains.
     pub view: Arc<View>,
     /// The included nodes.
-    pub coverage: Coverage,
+    pub coverage: BackupCoverage,
     /// An estimate of the number of rows in all snapshots.
     pub rows: u64,
 }
 
-impl Cut {
+impl ConsistentCut {
     /// Takes a snapshot on every living member except those in `without`. Each attempt pauses
     /// commits for one round trip and for at most `max_pause`.
     ///
     /// # Errors
     /// See [`BackupError`].
-    pub async fn take<N: Nodes>(
+    pub async fn take<N: BackupTransport>(
         nodes: &N,
         backup: u128,
         without: &[NodeId],
         max_pause: Duration,
-    ) -> Result<Cut, BackupError<N::Error>> {
+    ) -> Result<ConsistentCut, BackupError<N::Error>> {
         let mut attempt = 1;
         loop {
             let view = nodes.view();
-            let living = view.members().iter().filter(|member| member.state != MemberState::Dead);
-            let mut coverage = Coverage::default();
-            for member in living.filter(|member| !without.contains(&member.id)) {
+            let live = view.members().iter().filter(|member| member.state != MemberState::Dead);
+            let mut coverage = BackupCoverage::default();
+            for member in live.filter(|member| !without.contains(&member.id)) {
                 coverage.add(member.id, &BackupStatus::default());
             }
             coverage.buckets.insert((view.bucket_n(), false));
-            let mut cut = Cut { backup, view, coverage, rows: 0 };
+            let mut cut = ConsistentCut { backup, view, coverage, rows: 0 };
             // A short limit suffices on most networks, and costs least if the client dies.
             let limit = max_pause / (1 << 3_u32.saturating_sub(attempt));
             match cut.attempt(nodes, attempt, limit).await {
@@ -135,7 +135,7 @@ impl Cut {
         }
     }
 
-    async fn attempt<N: Nodes>(
+    async fn attempt<N: BackupTransport>(
         &mut self,
         nodes: &N,
         attempt: u32,
@@ -154,7 +154,7 @@ impl Cut {
         &mut self,
         replies: Vec<(NodeId, BackupPage)>,
     ) -> Result<(), BackupError<E>> {
-        self.rows = replies.iter().map(|(_, reply)| reply.rows_in_all).sum();
+        self.rows = replies.iter().map(|(_, reply)| reply.total_rows).sum();
         for (node, reply) in replies {
             // A restore gives all nodes one view, which must be the one that describes their rows.
             if reply.status.epoch != self.view.epoch().0 {
@@ -166,21 +166,22 @@ impl Cut {
     }
 
     /// Sends a step to all included nodes concurrently and waits for all of them.
-    async fn call_all<N: Nodes>(
+    async fn call_all<N: BackupTransport>(
         &self,
         nodes: &N,
         step: BackupStep,
         timeout: Duration,
     ) -> Result<Vec<(NodeId, BackupPage)>, (NodeId, N::Error)> {
         let call = async |node: NodeId| {
-            let reply = nodes.call(node, Backup { backup: self.backup, step }, timeout).await;
+            let reply =
+                nodes.call(node, BackupRequest { backup: self.backup, step }, timeout).await;
             reply.map(|page| (node, page)).map_err(|error| (node, error))
         };
         join_all(self.coverage.nodes.keys().map(|node| call(*node))).await.into_iter().collect()
     }
 
     /// Discards the snapshots on the nodes that can be reached. The others do so after a timeout.
-    async fn cancel<N: Nodes>(&self, nodes: &N) {
+    async fn cancel<N: BackupTransport>(&self, nodes: &N) {
         drop(self.call_all(nodes, BackupStep::Cancel, RESUME_TIMEOUT).await);
     }
 
@@ -190,7 +191,7 @@ impl Cut {
     /// # Errors
     /// Fails if a node or a callback fails, or if the nodes found so much damage in their snapshots
     /// that a partition is no longer covered.
-    pub async fn read<N: Nodes, S>(
+    pub async fn read<N: BackupTransport, S>(
         &mut self,
         nodes: &N,
         open: impl Fn(NodeId) -> Result<S, BackupError<N::Error>>,
@@ -201,11 +202,13 @@ impl Cut {
             let (mut sink, mut damage, mut number) = (open(node)?, BackupStatus::default(), 0);
             loop {
                 number += 1;
-                let request = Backup { backup, step: BackupStep::Page(number) };
+                let request = BackupRequest { backup, step: BackupStep::Page(number) };
                 let page = nodes.call(node, request, PAGE_TIMEOUT).await;
                 let page = page.map_err(|error| BackupError::Node(node, error))?;
-                page.status.incomplete_partitions().for_each(|at| damage.mark_incomplete(at));
-                let is_last = page.ends;
+                page.status
+                    .incomplete_partitions()
+                    .for_each(|partition| damage.mark_incomplete(partition));
+                let is_last = page.is_last;
                 sink = add(node, sink, page).await?;
                 if is_last {
                     return Ok((node, sink, damage));
@@ -230,20 +233,23 @@ impl Cut {
     ///
     /// # Errors
     /// See [`BackupError`]. The caller removes the files that were written.
-    pub async fn write<N: Nodes>(
+    pub async fn write<N: BackupTransport>(
         mut self,
         nodes: &N,
-        set: &NewSet,
-        about: About,
+        set: &BackupSetWriter,
+        about: BackupMetadata,
         progress: impl Fn(u64),
-    ) -> Result<Manifest, BackupError<N::Error>> {
+    ) -> Result<BackupManifest, BackupError<N::Error>> {
         let (cluster, backup) = (self.view.cluster(), self.backup);
         let failed = |node, error| BackupError::Write(set.file(node), error);
         let open = |node| {
-            let writer = Writer::create(&set.file(node), Head { cluster, node, backup });
+            let writer = BackupFileWriter::create(
+                &set.file(node),
+                BackupFileHeader { cluster, node, backup },
+            );
             writer.map_err(|error| failed(node, error))
         };
-        let add = async |node, mut writer: Writer, page: BackupPage| {
+        let add = async |node, mut writer: BackupFileWriter, page: BackupPage| {
             let before = writer.rows();
             // A sync may be slow, and must not delay the pages of other nodes.
             let added = spawn_blocking(move || writer.add(&page).map(|()| writer)).await;

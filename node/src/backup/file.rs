@@ -1,15 +1,15 @@
-//! The rows of one node in a file, and how damage is noticed.
+//! The backup file of one node, and its checksums.
 //!
 //! ```text
-//!  head   "atoll-backup" | format u32 | cluster 16 | node u32 | backup u128 | check 16
-//!  page   bytes u32, not 0 | rows as they came from the node (`atoll_wire::backup`) | check 16
+//!  header "atoll-backup" | format u32 | cluster 16 | node u32 | backup u128 | check 16
+//!  page   bytes u32, not 0 | rows as sent by the node (`atoll_wire::backup`) | check 16
 //!  ...
 //!  end    0 as u32 | check 16
 //! ```
 //!
-//! Numbers are big endian. Each check is the beginning of blake3 over the check before it and all bytes since. So a byte that
-//! changed, a page that is missing, twice there or of another file, and a file without its end are noticed where they are,
-//! and the last check ([`Seal`]) stands for the whole file.
+//! Numbers are big endian. Each `check` is a truncated BLAKE3 hash of the previous check and all
+//! bytes since. This chain locates changed bytes, truncation, and missing, duplicated or foreign
+//! pages. The last check ([`ChainedChecksum`]) identifies the entire file.
 
 use std::{
     fmt,
@@ -27,75 +27,76 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use crate::storage::{Space, meta, rows};
+use crate::storage::{Keyspace, meta, rows};
 
 const MAGIC: &[u8; 12] = b"atoll-backup";
 
-/// What this version writes and reads.
+/// The file format that this version writes and reads.
 pub const FORMAT: u32 = 3;
 
-/// Bytes of the head before its check.
-const HEAD_BYTES: usize = 52;
+/// The size of the header, excluding its checksum.
+const HEADER_BYTES: usize = 52;
 
-const CHECK_BYTES: usize = 16;
+const CHECKSUM_BYTES: usize = 16;
 
-/// Bytes written between two syncs. Left to the end, one sync would hold up whoever else syncs on the same disk.
+/// The number of bytes written between syncs. A single sync at the end would stall other writers on
+/// the same disk.
 const SYNC_EVERY_BYTES: u64 = 2 << 20;
 
-/// Whose rows a file holds.
+/// The header of a backup file, which identifies its origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct BackupFileHeader {
     /// The cluster.
     pub cluster: ClusterId,
     /// The node.
     pub node: NodeId,
-    /// Of which backup.
+    /// The backup ID.
     pub backup: u128,
 }
 
-/// The last check of a file: two files with the same one are the same file.
+/// A running checksum. Its final value identifies the contents of the entire file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seal([u8; CHECK_BYTES]);
+pub struct ChainedChecksum([u8; CHECKSUM_BYTES]);
 
-impl Seal {
-    fn next(self, parts: &[&[u8]]) -> Seal {
+impl ChainedChecksum {
+    fn next(self, parts: &[&[u8]]) -> ChainedChecksum {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.0);
         parts.iter().for_each(|part| {
             hasher.update(part);
         });
-        Seal(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
+        ChainedChecksum(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
     }
 }
 
-impl fmt::Display for Seal {
+impl fmt::Display for ChainedChecksum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", u128::from_be_bytes(self.0))
     }
 }
 
-impl FromStr for Seal {
+impl FromStr for ChainedChecksum {
     type Err = std::num::ParseIntError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Ok(Seal(u128::from_str_radix(text, 16)?.to_be_bytes()))
+        Ok(ChainedChecksum(u128::from_str_radix(text, 16)?.to_be_bytes()))
     }
 }
 
-/// Why a file cannot be read as the rows of a node.
+/// An error from reading a node's backup file.
 #[derive(Debug, thiserror::Error)]
-pub enum FileError {
-    /// The system refused.
+pub enum BackupFileError {
+    /// An I/O error.
     #[error("cannot read {}: {source}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// It is something else.
-    #[error("{} is no file of a backup", path.display())]
-    Foreign {
+    /// The file is not a backup file.
+    #[error("{} is not a backup file", path.display())]
+    NotABackupFile {
         /// The file.
         path: PathBuf,
     },
@@ -105,23 +106,23 @@ pub enum FileError {
     Format {
         /// The file.
         path: PathBuf,
-        /// Its number.
+        /// The file's format version.
         format: u32,
     },
-    /// It ends too early.
-    #[error("{} is not whole: it ends after page {pages}", path.display())]
-    Cut {
+    /// The file is truncated.
+    #[error("{} is truncated: it ends after page {pages}", path.display())]
+    Truncated {
         /// The file.
         path: PathBuf,
-        /// Pages that are whole.
+        /// The number of complete pages.
         pages: u32,
     },
-    /// Some of it is not what was written.
-    #[error("{} is damaged in page {page}", path.display())]
-    Damaged {
+    /// The file is corrupt.
+    #[error("{} is corrupt in page {page}", path.display())]
+    Corrupt {
         /// The file.
         path: PathBuf,
-        /// The first page that is damaged; 0 = the head.
+        /// The first corrupt page; 0 = the header.
         page: u32,
     },
     /// The file is intact, but belongs to another node or backup than the manifest says.
@@ -137,86 +138,88 @@ pub enum FileError {
     InvalidRow {
         /// The file.
         path: PathBuf,
-        /// The name of the row.
+        /// The storage key of the row.
         row: Bytes,
     },
 }
 
-/// What a file holds when it is complete.
+/// A summary of a completed file.
 #[derive(Clone, Debug)]
-pub struct Written {
-    /// Rows in it.
+pub struct BackupFileSummary {
+    /// The number of rows.
     pub rows: u64,
-    /// Bytes of the file.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// Its last check.
-    pub seal: Seal,
-    /// The view that the node had; none if it had none yet.
+    /// The final checksum.
+    pub checksum: ChainedChecksum,
+    /// The node's view; `None` if it had none yet.
     pub view: Option<View>,
 }
 
-/// A file that is being written. It is for its owner only.
-pub struct Writer {
+/// Writes a backup file that is accessible only to its owner.
+pub struct BackupFileWriter {
     file: File,
-    seal: Seal,
+    checksum: ChainedChecksum,
     rows: u64,
     bytes: u64,
     unsynced: u64,
     view: Option<View>,
 }
 
-impl Writer {
-    /// Begins a file that must not be there yet.
+impl BackupFileWriter {
+    /// Creates the file and writes its header.
     ///
     /// # Errors
-    /// It is there, or cannot be written.
-    pub fn create(path: &Path, head: Head) -> io::Result<Writer> {
+    /// Fails if the file exists or cannot be written.
+    pub fn create(path: &Path, header: BackupFileHeader) -> io::Result<BackupFileWriter> {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        let bytes = encode(head);
-        let seal = Seal([0; CHECK_BYTES]).next(&[&bytes]);
-        let mut writer = Writer { file, seal, rows: 0, bytes: 0, unsynced: 0, view: None };
-        writer.put(&[&bytes, &seal.0])?;
+        let bytes = encode(header);
+        let checksum = ChainedChecksum([0; CHECKSUM_BYTES]).next(&[&bytes]);
+        let mut writer =
+            BackupFileWriter { file, checksum, rows: 0, bytes: 0, unsynced: 0, view: None };
+        writer.put(&[&bytes, &checksum.0])?;
         Ok(writer)
     }
 
-    /// Adds a page as it came from the node. One without rows adds nothing.
+    /// Appends a page as received from the node. An empty page is skipped.
     ///
     /// # Errors
-    /// It is no page, or the file cannot be written.
+    /// Fails if the page is malformed or the file cannot be written.
     pub fn add(&mut self, page: &BackupPage) -> io::Result<()> {
-        let none = || io::Error::new(io::ErrorKind::InvalidData, "the node sent no page of rows");
-        let rows = page.read().ok_or_else(none)?;
+        let malformed =
+            || io::Error::new(io::ErrorKind::InvalidData, "the node sent a malformed backup page");
+        let rows = page.decode_rows().ok_or_else(malformed)?;
         if rows.is_empty() {
             return Ok(());
         }
         self.rows += rows.len() as u64;
-        let is_view = |row: &&BackupRow| row.space == Space::Meta as u8 && row.row == rows::VIEW;
+        let is_view = |row: &&BackupRow| row.space == Keyspace::Meta as u8 && row.row == rows::VIEW;
         if let Some(row) = rows.iter().find(is_view) {
-            self.view = Some(view_of(&row.value).ok_or_else(none)?);
+            self.view = Some(decode_view(&row.value).ok_or_else(malformed)?);
         }
         let length = u32::try_from(page.rows.len()).expect("a frame is below 4 GiB").to_be_bytes();
-        self.seal = self.seal.next(&[&length, &page.rows]);
-        let check = self.seal.0;
+        self.checksum = self.checksum.next(&[&length, &page.rows]);
+        let check = self.checksum.0;
         self.put(&[&length, &page.rows, &check])
     }
 
-    /// Rows so far.
+    /// Returns the number of rows written so far.
     pub fn rows(&self) -> u64 {
         self.rows
     }
 
-    /// Writes the end and makes the file last.
+    /// Writes the end marker and syncs the file.
     ///
     /// # Errors
-    /// It cannot be written.
-    pub fn finish(mut self) -> io::Result<Written> {
+    /// Fails if the file cannot be written.
+    pub fn finish(mut self) -> io::Result<BackupFileSummary> {
         let end = 0u32.to_be_bytes();
-        self.seal = self.seal.next(&[&end]);
-        let check = self.seal.0;
+        self.checksum = self.checksum.next(&[&end]);
+        let check = self.checksum.0;
         self.put(&[&end, &check])?;
         self.file.sync_all()?;
-        let Writer { seal, rows, bytes, view, .. } = self;
-        Ok(Written { rows, bytes, seal, view })
+        let BackupFileWriter { checksum, rows, bytes, view, .. } = self;
+        Ok(BackupFileSummary { rows, bytes, checksum, view })
     }
 
     fn put(&mut self, parts: &[&[u8]]) -> io::Result<()> {
@@ -233,14 +236,14 @@ impl Writer {
     }
 }
 
-/// The view in a row; none if the bytes hold none.
-pub(super) fn view_of(sealed: &Bytes) -> Option<View> {
+/// Decodes the view from a stored value. Returns `None` if it is invalid.
+pub(super) fn decode_view(sealed: &Bytes) -> Option<View> {
     postcard::from_bytes(&meta::open(rows::VIEW, sealed).ok()?).ok()
 }
 
-fn encode(head: Head) -> Vec<u8> {
-    let Head { cluster, node, backup } = head;
-    let mut bytes = Vec::with_capacity(HEAD_BYTES);
+fn encode(header: BackupFileHeader) -> Vec<u8> {
+    let BackupFileHeader { cluster, node, backup } = header;
+    let mut bytes = Vec::with_capacity(HEADER_BYTES);
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&FORMAT.to_be_bytes());
     bytes.extend_from_slice(&cluster.0);
@@ -249,62 +252,72 @@ fn encode(head: Head) -> Vec<u8> {
     bytes
 }
 
-/// A file that is read from its beginning to its end.
-pub struct Reader {
+/// Reads a backup file sequentially.
+pub struct BackupFileReader {
     path: PathBuf,
     file: BufReader<File>,
-    head: Head,
-    seal: Seal,
+    header: BackupFileHeader,
+    checksum: ChainedChecksum,
     pages: u32,
     has_ended: bool,
 }
 
-impl Reader {
-    /// Opens a file and reads its head.
+impl BackupFileReader {
+    /// Opens a file and reads its header.
     ///
     /// # Errors
-    /// See [`FileError`].
-    pub fn open(path: &Path) -> Result<Reader, FileError> {
-        let io = |source| FileError::Io { path: path.into(), source };
+    /// See [`BackupFileError`].
+    pub fn open(path: &Path) -> Result<BackupFileReader, BackupFileError> {
+        let io = |source| BackupFileError::Io { path: path.into(), source };
         let mut file = BufReader::new(File::open(path).map_err(io)?);
-        let cut = |error: io::Error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => FileError::Cut { path: path.into(), pages: 0 },
-            _ => FileError::Io { path: path.into(), source: error },
+        let read_error = |error: io::Error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => {
+                BackupFileError::Truncated { path: path.into(), pages: 0 }
+            }
+            _ => BackupFileError::Io { path: path.into(), source: error },
         };
-        let mut bytes = [0; HEAD_BYTES];
-        file.read_exact(&mut bytes[..MAGIC.len()]).map_err(cut)?;
+        let mut bytes = [0; HEADER_BYTES];
+        file.read_exact(&mut bytes[..MAGIC.len()]).map_err(read_error)?;
         if !bytes.starts_with(MAGIC) {
-            return Err(FileError::Foreign { path: path.into() });
+            return Err(BackupFileError::NotABackupFile { path: path.into() });
         }
-        file.read_exact(&mut bytes[MAGIC.len()..]).map_err(cut)?;
-        let mut check = [0; CHECK_BYTES];
-        file.read_exact(&mut check).map_err(cut)?;
-        let number = |at: usize| u32::from_be_bytes(*bytes[at..].first_chunk().expect("inside"));
+        file.read_exact(&mut bytes[MAGIC.len()..]).map_err(read_error)?;
+        let mut check = [0; CHECKSUM_BYTES];
+        file.read_exact(&mut check).map_err(read_error)?;
+        let number =
+            |offset: usize| u32::from_be_bytes(*bytes[offset..].first_chunk().expect("inside"));
         if number(12) != FORMAT {
-            return Err(FileError::Format { path: path.into(), format: number(12) });
+            return Err(BackupFileError::Format { path: path.into(), format: number(12) });
         }
-        let seal = Seal([0; CHECK_BYTES]).next(&[&bytes]);
-        if seal.0 != check {
-            return Err(FileError::Damaged { path: path.into(), page: 0 });
+        let checksum = ChainedChecksum([0; CHECKSUM_BYTES]).next(&[&bytes]);
+        if checksum.0 != check {
+            return Err(BackupFileError::Corrupt { path: path.into(), page: 0 });
         }
-        let head = Head {
+        let header = BackupFileHeader {
             cluster: ClusterId(*bytes[16..].first_chunk().expect("inside")),
             node: NodeId(number(32)),
             backup: u128::from_be_bytes(*bytes[36..].first_chunk().expect("inside")),
         };
-        Ok(Reader { path: path.into(), file, head, seal, pages: 0, has_ended: false })
+        Ok(BackupFileReader {
+            path: path.into(),
+            file,
+            header,
+            checksum,
+            pages: 0,
+            has_ended: false,
+        })
     }
 
-    /// Whose rows these are.
-    pub fn head(&self) -> Head {
-        self.head
+    /// Returns the file's header.
+    pub fn header(&self) -> BackupFileHeader {
+        self.header
     }
 
-    /// The next rows; none when the file has ended as it should.
+    /// Returns the next page of rows, or `None` after a valid end marker.
     ///
     /// # Errors
-    /// See [`FileError`].
-    pub fn next_rows(&mut self) -> Result<Option<Vec<BackupRow>>, FileError> {
+    /// See [`BackupFileError`].
+    pub fn next_rows(&mut self) -> Result<Option<Vec<BackupRow>>, BackupFileError> {
         if self.has_ended {
             return Ok(None);
         }
@@ -313,54 +326,55 @@ impl Reader {
         self.fill(&mut length)?;
         let bytes = u32::from_be_bytes(length) as usize;
         if bytes > DUMP_TAIL_BYTES_MAX {
-            return Err(FileError::Damaged { path: self.path.clone(), page });
+            return Err(BackupFileError::Corrupt { path: self.path.clone(), page });
         }
         let mut rows = vec![0; bytes];
         self.fill(&mut rows)?;
-        let mut check = [0; CHECK_BYTES];
+        let mut check = [0; CHECKSUM_BYTES];
         self.fill(&mut check)?;
-        self.seal = self.seal.next(&[&length, &rows]);
-        let damaged = || FileError::Damaged { path: self.path.clone(), page };
-        if self.seal.0 != check {
+        self.checksum = self.checksum.next(&[&length, &rows]);
+        let damaged = || BackupFileError::Corrupt { path: self.path.clone(), page };
+        if self.checksum.0 != check {
             return Err(damaged());
         }
         if bytes == 0 {
-            let mut behind = [0; 1];
-            let more = self.file.read(&mut behind);
-            if more.map_err(|source| FileError::Io { path: self.path.clone(), source })? > 0 {
+            let mut trailing = [0; 1];
+            let more = self.file.read(&mut trailing);
+            if more.map_err(|source| BackupFileError::Io { path: self.path.clone(), source })? > 0 {
                 return Err(damaged());
             }
             self.has_ended = true;
             return Ok(None);
         }
-        let rows = BackupPage { rows: rows.into(), ..BackupPage::default() }.read();
+        let rows = BackupPage { rows: rows.into(), ..BackupPage::default() }.decode_rows();
         let rows = rows.ok_or_else(damaged)?;
         self.pages = page;
         Ok(Some(rows))
     }
 
-    /// The check of what was read so far; when all was read, that of the file.
-    pub fn seal(&self) -> Seal {
-        self.seal
+    /// Returns the checksum of the data read so far, which at the end is that of the file.
+    pub fn checksum(&self) -> ChainedChecksum {
+        self.checksum
     }
 
-    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), FileError> {
+    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), BackupFileError> {
         self.file.read_exact(bytes).map_err(|source| match source.kind() {
             io::ErrorKind::UnexpectedEof => {
-                FileError::Cut { path: self.path.clone(), pages: self.pages }
+                BackupFileError::Truncated { path: self.path.clone(), pages: self.pages }
             }
-            _ => FileError::Io { path: self.path.clone(), source },
+            _ => BackupFileError::Io { path: self.path.clone(), source },
         })
     }
 }
 
-const _: () = assert!(DUMP_ROWS_MAX > 0 && HEAD_BYTES == 12 + 4 + 16 + 4 + 16);
+const _: () = assert!(DUMP_ROWS_MAX > 0 && HEADER_BYTES == 12 + 4 + 16 + 4 + 16);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const HEAD: Head = Head { cluster: ClusterId([7; 16]), node: NodeId(3), backup: 9 };
+    const HEADER: BackupFileHeader =
+        BackupFileHeader { cluster: ClusterId([7; 16]), node: NodeId(3), backup: 9 };
 
     fn page(rows: &[(&'static str, usize)]) -> BackupPage {
         let row = |(row, bytes): &(&'static str, usize)| BackupRow {
@@ -368,15 +382,15 @@ mod tests {
             row: (*row).into(),
             value: vec![5; *bytes].into(),
         };
-        BackupPage::default().with(&rows.iter().map(row).collect::<Vec<_>>())
+        BackupPage::default().with_rows(&rows.iter().map(row).collect::<Vec<_>>())
     }
 
-    /// The bytes of a file with two pages.
-    fn written(head: Head) -> (Vec<u8>, Written) {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("n3.rows");
-        let mut writer = Writer::create(&path, head).expect("new");
-        assert!(Writer::create(&path, head).is_err(), "it is there");
+    /// Returns the bytes and summary of a file with two pages.
+    fn write_sample(header: BackupFileHeader) -> (Vec<u8>, BackupFileSummary) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("n3.rows");
+        let mut writer = BackupFileWriter::create(&path, header).expect("new");
+        assert!(BackupFileWriter::create(&path, header).is_err(), "the file exists");
         for page in [page(&[("a", 0), ("b", 10)]), BackupPage::default(), page(&[("c", 3)])] {
             writer.add(&page).expect("a page");
         }
@@ -384,65 +398,71 @@ mod tests {
         (std::fs::read(&path).expect("readable"), written)
     }
 
-    /// All rows of a file with these bytes, and its seal.
-    fn read(bytes: &[u8]) -> Result<(Vec<BackupRow>, Seal), FileError> {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("x");
+    /// Reads all rows and the final checksum from these bytes.
+    fn read(bytes: &[u8]) -> Result<(Vec<BackupRow>, ChainedChecksum), BackupFileError> {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("x");
         std::fs::write(&path, bytes).expect("writable");
-        let mut reader = Reader::open(&path)?;
+        let mut reader = BackupFileReader::open(&path)?;
         let mut all = Vec::new();
         while let Some(rows) = reader.next_rows()? {
             all.extend(rows);
         }
         assert!(reader.next_rows()?.is_none());
-        Ok((all, reader.seal()))
+        Ok((all, reader.checksum()))
     }
 
     #[test]
-    fn what_goes_in_comes_out() {
-        let (bytes, written) = written(HEAD);
-        let (rows, seal) = read(&bytes).expect("whole");
+    fn rows_round_trip_through_file() {
+        let (bytes, written) = write_sample(HEADER);
+        let (rows, checksum) = read(&bytes).expect("an intact file");
         let names: Vec<&[u8]> = rows.iter().map(|row| &row.row[..]).collect();
         assert_eq!(names, [b"a", b"b", b"c"]);
         assert_eq!((written.rows, written.bytes), (3, bytes.len() as u64));
-        assert_eq!(written.seal, seal);
-        assert_eq!(seal.to_string().parse(), Ok(seal));
+        assert_eq!(written.checksum, checksum);
+        assert_eq!(checksum.to_string().parse(), Ok(checksum));
     }
 
-    /// Every flipped bit, every cut and every addition is noticed, and so are pages that are gone, twice there, exchanged, or
-    /// of another file.
+    /// Covers every bit flip, truncation and extension, and missing, duplicated, swapped and
+    /// foreign pages.
     #[test]
-    fn no_damage_goes_unnoticed() {
-        let (bytes, _) = written(HEAD);
+    fn every_corruption_is_detected() {
+        let (bytes, _) = write_sample(HEADER);
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
             assert!(read(&damaged).is_err(), "bit {bit}");
         }
         for length in 0..bytes.len() {
-            assert!(matches!(read(&bytes[..length]), Err(FileError::Cut { .. })), "{length} bytes");
+            assert!(
+                matches!(read(&bytes[..length]), Err(BackupFileError::Truncated { .. })),
+                "{length} bytes"
+            );
         }
         assert!(read(&[&bytes[..], &[0]].concat()).is_err());
 
-        let (first, second) = (HEAD_BYTES + CHECK_BYTES, HEAD_BYTES + CHECK_BYTES + 4 + 26 + 16);
+        let (first, second) =
+            (HEADER_BYTES + CHECKSUM_BYTES, HEADER_BYTES + CHECKSUM_BYTES + 4 + 26 + 16);
         let end = bytes.len() - 20;
-        let (head, one, two, end) =
+        let (header, one, two, end) =
             (&bytes[..first], &bytes[first..second], &bytes[second..end], &bytes[end..]);
-        assert!(read(&[head, one, two, end].concat()).is_ok());
-        for parts in [vec![head, two, end], vec![head, one, end], vec![head, two, one, end]] {
-            assert!(matches!(read(&parts.concat()), Err(FileError::Damaged { .. })));
+        assert!(read(&[header, one, two, end].concat()).is_ok());
+        for parts in [vec![header, two, end], vec![header, one, end], vec![header, two, one, end]] {
+            assert!(matches!(read(&parts.concat()), Err(BackupFileError::Corrupt { .. })));
         }
-        assert!(read(&[head, one, one, two, end].concat()).is_err());
-        let (other, _) = written(Head { backup: 10, ..HEAD });
+        assert!(read(&[header, one, one, two, end].concat()).is_err());
+        let (other, _) = write_sample(BackupFileHeader { backup: 10, ..HEADER });
         assert!(read(&[&other[..first], &bytes[first..]].concat()).is_err());
     }
 
-    /// What a person may name by mistake is told apart.
     #[test]
-    fn other_files_are_named_as_what_they_are() {
-        assert!(matches!(read(b"a letter to somebody"), Err(FileError::Foreign { .. })));
-        let (mut bytes, _) = written(HEAD);
+    fn foreign_file_and_other_format_have_distinct_errors() {
+        assert!(matches!(
+            read(b"an ordinary text file"),
+            Err(BackupFileError::NotABackupFile { .. })
+        ));
+        let (mut bytes, _) = write_sample(HEADER);
         bytes[15] = 9;
-        assert!(matches!(read(&bytes), Err(FileError::Format { format: 9, .. })));
+        assert!(matches!(read(&bytes), Err(BackupFileError::Format { format: 9, .. })));
     }
 }

@@ -1,16 +1,19 @@
-//! The data directory of a node, made anew from the rows in a backup.
+//! Recreates a node's data directory from a backup.
 //!
-//! A restored node is not who it was. It has forgotten what it did since the backup, and others have not: if it went on
-//! under its old incarnation, it would give out dots a second time, and a vote. So only rows that are true of any life are in
-//! a backup, and the new store says that something is lost. The node's next start then takes a new incarnation, and its
-//! answers do not count until it was compared with the other owners.
+//! A restored node has lost everything that it did after the backup, but its peers have not. Under
+//! its old incarnation, it would reuse dots and vote twice. A backup therefore contains only rows
+//! that are independent of the incarnation, and the restored store is marked as having lost data.
+//! On its next start, the node takes a new incarnation, and its responses do not count until it has
+//! been compared with the other owners.
 //!
-//! **One node** comes back among others that live ([`Extent::OneNode`]). They tell it the ring, and bring it what it missed.
+//! **One node** is restored into a running cluster ([`RestoreScope::OneNode`]). The other nodes
+//! send it the ring and the data that it missed.
 //!
-//! **All nodes** come back ([`Extent::WholeCluster`]). Nobody is left who could tell them the ring, and they do not talk while
-//! they are restored, so each works out the same: the newest view in the backup, each member at the address that the nodes'
-//! own `view.json` says, and one founder, the first voter whose rows are in the backup. On the founder the membership log goes
-//! on alone, as after `atoll cluster recover`; the others have none, and the founder takes new voters in.
+//! **All nodes** are restored ([`RestoreScope::Cluster`]). No node can supply the ring, and the
+//! nodes do not communicate during the restore, so each computes the same result: the newest view
+//! in the backup, with the addresses from the nodes' own `view.json`, and one founder, which is the
+//! first voter included in the backup. The founder continues the membership log alone, as after
+//! `atoll cluster recover`. The others start without a log, and the founder adds new voters.
 
 use std::{
     fs, io,
@@ -21,149 +24,150 @@ use std::{
 
 use atoll_ring::{ClusterId, Epoch, NodeId, View};
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
-use atoll_wire::{Access, Ack};
+use atoll_wire::{AccessControl, AckLevel};
 use bytes::Bytes;
 
 use super::{
-    file::FileError,
+    file::BackupFileError,
+    min_revision::{self, RaisedMinRevision},
     restore_access,
-    revision_floor::{self, RaisedFloor},
-    set::{BackupSet, Row},
+    set::{BackupSet, VerifiedRow},
 };
 use crate::{
     config::NodeConfig,
-    membership::raft::{Alone, CannotRecover, alone},
+    membership::raft::{RecoverError, SingleVoterLog, single_voter_log},
     storage::{
-        Space, Store, StoreError, Write,
-        commit::Disk,
-        directory::{Directory, DirectoryError, lock},
+        Keyspace, RowWrite, Store, StoreError,
+        commit::CommitQueue,
+        directory::{DataDirectory, DirectoryError, lock},
         engine::EngineStore,
         meta, rows,
     },
 };
 
-/// Who is restored.
+/// The set of nodes being restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
-    /// This node; the others live.
+pub enum RestoreScope {
+    /// Only this node, while the others keep running.
     OneNode,
-    /// All of them, each with the same backup.
-    WholeCluster,
+    /// All nodes, from the same backup.
+    Cluster,
 }
 
-/// A node that can start.
+/// The result of a successful restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restored {
-    /// The grants and revocations that it starts with.
-    pub access: Access,
+pub struct RestoreResult {
+    /// The grants and revocations that the node starts with.
+    pub access: AccessControl,
     /// Rows written.
     pub rows: u64,
     /// The epoch of its view.
     pub epoch: Epoch,
-    /// The new revision floor, if the whole cluster is restored.
-    pub revision_floor: Option<RaisedFloor>,
+    /// The new minimum revision, if the entire cluster is restored.
+    pub min_revision: Option<RaisedMinRevision>,
 }
 
-/// Why nothing was restored. The data directory is as it was.
+/// The reason why a restore failed. The data directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The backup is of another cluster.
+    /// The backup belongs to another cluster.
     #[error(
-        "the backup is of cluster {backup}, and {node} belongs to cluster {configured}, as {} says", view.display()
+        "the backup is from cluster {backup}, but {node} belongs to cluster {configured} \
+             according to {}", view.display()
     )]
     OtherCluster {
-        /// Of which cluster the backup is.
+        /// The cluster of the backup.
         backup: ClusterId,
-        /// To which the node belongs.
+        /// The cluster of the node.
         configured: ClusterId,
         /// The node.
         node: NodeId,
-        /// Its view.
+        /// The path of the node's view.
         view: PathBuf,
     },
-    /// The rows of the node are not in the backup.
-    #[error("the backup holds nothing of {node}: it has {}", has.join(", "))]
+    /// The backup does not include the node.
+    #[error("the backup does not include {node}; it includes {}", has.join(", "))]
     NotInBackup {
         /// The node.
         node: NodeId,
-        /// Whose rows it has.
+        /// The nodes that it includes.
         has: Vec<String>,
     },
-    /// The node was not in the ring, or elsewhere.
-    #[error("{node} listens on {listen}, and {}", match found {
-        Some(address) => format!("the others look for it at {address}"),
-        None => "the ring of the backup does not have it".into(),
+    /// The node is not in the backup's ring, or has a different address there.
+    #[error("{node} listens on {listen}, but {}", match found {
+        Some(address) => format!("the other nodes expect it at {address}"),
+        None => "it is not in the backup's ring".into(),
     })]
     Address {
         /// The node.
         node: NodeId,
-        /// Where its settings say it listens.
+        /// The listen address in its configuration.
         listen: SocketAddr,
-        /// Where the others look for it.
+        /// Its address in the ring.
         found: Option<SocketAddr>,
     },
-    /// There is data already.
-    #[error("{} holds data already; nothing was written", data.display())]
-    HoldsData {
+    /// The data directory is not empty.
+    #[error("{} already contains data; nothing was written", data.display())]
+    DataExists {
         /// The data directory.
         data: PathBuf,
     },
-    /// The view that the node starts with.
+    /// The node's initial view cannot be read.
     #[error("cannot read {}: {reason}", path.display())]
     View {
-        /// Its file.
+        /// The path of the view.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// The file with its rows.
+    /// The node's backup file cannot be read.
     #[error(transparent)]
-    File(#[from] FileError),
+    File(#[from] BackupFileError),
     /// The record of an earlier restore cannot be read.
-    #[error("cannot read the revision floor of an earlier restore from {}: {reason}", path.display())]
-    FloorRecord {
+    #[error("cannot read the minimum revision of an earlier restore from {}: {reason}", path.display())]
+    MinRevisionRecord {
         /// The record file.
         path: PathBuf,
         /// The cause.
         reason: String,
     },
-    /// The data directory.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The log of members.
+    /// The membership log cannot be recovered.
     #[error(transparent)]
-    Ring(#[from] CannotRecover),
-    /// The new store.
+    Ring(#[from] RecoverError),
+    /// The new store cannot be written.
     #[error(transparent)]
     Storage(#[from] StoreError),
-    /// There is no thread to be had, or the like.
-    #[error("the system refused: {0}")]
+    /// Another system error, such as a failure to spawn a thread.
+    #[error("system error during the restore: {0}")]
     System(#[from] io::Error),
 }
 
-/// A node and a backup that fit together. Nothing is written yet.
-pub struct Restore<'a> {
+/// A validated restore that has not yet written anything.
+pub struct RestorePlan<'a> {
     set: &'a BackupSet,
     config: &'a NodeConfig,
-    extent: Extent,
-    /// The backup's, with the addresses of now.
+    scope: RestoreScope,
+    /// The backup's view, with current addresses.
     view: View,
     highest_revision: u64,
     /// Changes of access since the backup.
-    later_access: Access,
+    later_access: AccessControl,
 }
 
-impl<'a> Restore<'a> {
-    /// Looks whether this node can be restored from this backup.
+impl<'a> RestorePlan<'a> {
+    /// Checks that this node can be restored from this backup.
     ///
     /// # Errors
     /// See [`RestoreError`].
     pub fn plan(
         set: &'a BackupSet,
         config: &'a NodeConfig,
-        extent: Extent,
-    ) -> Result<Restore<'a>, RestoreError> {
-        Directory::check_format(&config.data)?;
+        scope: RestoreScope,
+    ) -> Result<RestorePlan<'a>, RestoreError> {
+        DataDirectory::check_format(&config.data)?;
         let (node, listen) = (config.node, config.listen);
         let path = config.view.clone();
         let configured =
@@ -177,164 +181,178 @@ impl<'a> Restore<'a> {
             let has = set.manifest().nodes.iter().map(|one| one.node.clone()).collect();
             return Err(RestoreError::NotInBackup { node, has });
         }
-        // also when one node comes back: whoever has moved has moved for all. A node that was readdressed since its settings were
-        // made is right in the backup
+        // This also applies to a single-node restore, because an address change affects all nodes.
+        // If the address changed after the node's configuration was written, the backup has the
+        // right one.
         let view = match configured.epoch() >= set.view().epoch() {
-            true => set.view().at(|member| configured.member(member).map(|member| member.address)),
+            true => set
+                .view()
+                .with_addresses(|member| configured.member(member).map(|member| member.address)),
             false => set.view().clone(),
         };
         let found = view.member(node).map(|member| member.address);
-        // one that comes back alone asks the others when it starts
-        if found != Some(listen) && (extent == Extent::WholeCluster || found.is_none()) {
+        // A node that is restored alone gets the current view from the others when it starts.
+        if found != Some(listen) && (scope == RestoreScope::Cluster || found.is_none()) {
             return Err(RestoreError::Address { node, listen, found });
         }
-        Ok(Restore {
+        Ok(RestorePlan {
             set,
             config,
-            extent,
+            scope,
             view,
             highest_revision: 0,
-            later_access: Access::default(),
+            later_access: AccessControl::default(),
         })
     }
 
     /// Makes a whole-cluster restore continue above this revision or log offset.
     #[must_use]
     pub fn above_revision(self, highest_revision: u64) -> Self {
-        Restore { highest_revision, ..self }
+        RestorePlan { highest_revision, ..self }
     }
 
     /// Sets the access state to join into that of the backup. See [`restore_access`].
     #[must_use]
-    pub fn with_access(self, later_access: Access) -> Self {
-        Restore { later_access, ..self }
+    pub fn with_access(self, later_access: AccessControl) -> Self {
+        RestorePlan { later_access, ..self }
     }
 
-    /// The ring as the node will know it, before anything is changed for a cluster that begins again.
+    /// Returns the node's view, before the changes for a full-cluster restore.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// Makes the data directory, and tells after each page how many rows there are. If that fails, what was written is removed.
+    /// Creates the data directory, and reports the number of rows written after each page. On
+    /// failure, the written data is removed.
     ///
     /// # Errors
     /// See [`RestoreError`].
-    pub async fn run(self, hear: impl FnMut(u64)) -> Result<Restored, RestoreError> {
-        let Restore { set, config, .. } = &self;
+    pub async fn run(self, on_progress: impl FnMut(u64)) -> Result<RestoreResult, RestoreError> {
+        let RestorePlan { set, config, .. } = &self;
         let cluster = set.manifest().cluster;
-        if holds_data(&config.data) {
-            return Err(RestoreError::HoldsData { data: config.data.clone() });
+        if contains_data(&config.data) {
+            return Err(RestoreError::DataExists { data: config.data.clone() });
         }
-        let directory = Directory::open(&config.data, cluster, config.node, true)?;
+        let directory = DataDirectory::open(&config.data, cluster, config.node, true)?;
         if !directory.is_new() {
-            return Err(RestoreError::HoldsData { data: config.data.clone() }); // somebody else was faster
+            // Another process initialized it first.
+            return Err(RestoreError::DataExists { data: config.data.clone() });
         }
-        let restored = self.fill(&directory, hear).await;
+        let restored = self.fill(&directory, on_progress).await;
         if restored.is_err() {
-            // it has no identity yet, so nobody would start from it; but it takes room
+            // The store has no identity and cannot be started, but it uses disk space.
             let _ = fs::remove_dir_all(directory.store());
             return restored;
         }
-        directory.settle()?;
+        directory.commit_identity()?;
         restored
     }
 
     async fn fill(
         &self,
-        directory: &Directory,
-        mut hear: impl FnMut(u64),
-    ) -> Result<Restored, RestoreError> {
-        let Restore { set, config, extent, view, .. } = self;
+        directory: &DataDirectory,
+        mut on_progress: impl FnMut(u64),
+    ) -> Result<RestoreResult, RestoreError> {
+        let RestorePlan { set, config, scope, view, .. } = self;
         let store = EngineStore::open_for(config.node, &directory.store())?;
         let mut written = 0;
         let rows = set.read(config.node, |page| {
             written += page.len() as u64;
-            let writes: Vec<Write> = page.into_iter().flat_map(writes_of).collect();
-            // past the writer of commits: the first commit of the new life comes after these
+            let writes: Vec<RowWrite> = page.into_iter().flat_map(writes_of).collect();
+            // Bypass the commit queue, so that the new incarnation's first commit follows these
+            // rows.
             store.apply(&writes)?;
-            hear(written);
+            on_progress(written);
             Ok::<(), RestoreError>(())
         })?;
         store.sync()?;
         let store: Arc<dyn Store> = Arc::new(store);
-        let (disk, writer) = Disk::on_thread(store, Some(directory.mark()?))?;
-        let epoch = match extent {
-            Extent::OneNode => keep(&disk, view, &[]).await,
-            Extent::WholeCluster => self.begin_again(&disk).await,
+        let (disk, writer) = CommitQueue::on_thread(store, Some(directory.mark()?))?;
+        let epoch = match scope {
+            RestoreScope::OneNode => store_view(&disk, view, &[]).await,
+            RestoreScope::Cluster => self.restart_membership(&disk).await,
         };
-        let revision_floor = match extent {
-            Extent::OneNode => None,
-            Extent::WholeCluster => {
-                Some(revision_floor::raise(set, config, self.highest_revision, &disk).await)
+        let min_revision = match scope {
+            RestoreScope::OneNode => None,
+            RestoreScope::Cluster => {
+                Some(min_revision::raise(set, config, self.highest_revision, &disk).await)
             }
         };
         let access = restore_access::merge(&disk, &self.later_access).await;
-        let why = format!("restored from the backup of {}", set.manifest().taken);
-        let lost = meta::write(Bytes::from_static(rows::LOST), why.as_bytes());
-        let noted = disk.write(vec![lost], Ack::Durable).done().await;
+        let reason = format!("restored from the backup of {}", set.manifest().taken);
+        let lost = meta::write(Bytes::from_static(rows::LOST), reason.as_bytes());
+        let marked = disk.write(vec![lost], AckLevel::Durable).done().await;
         disk.close();
         tokio::task::spawn_blocking(move || writer.join()).await.ok();
-        noted?;
-        Ok(Restored {
+        marked?;
+        Ok(RestoreResult {
             rows,
             epoch: epoch?,
             access: access?,
-            revision_floor: revision_floor.transpose()?,
+            min_revision: min_revision.transpose()?,
         })
     }
 
-    /// The ring of a cluster in which every node has lost what it did since the backup.
-    async fn begin_again(&self, disk: &Disk) -> Result<Epoch, RestoreError> {
+    /// Rebuilds the membership state of a cluster in which every node is restored.
+    async fn restart_membership(&self, disk: &CommitQueue) -> Result<Epoch, RestoreError> {
         let founder = founder(self.set, &self.view);
         let at_ms = self.set.manifest().taken_ms;
-        let Alone { view, passed, writes } = alone(disk, &self.view, founder, at_ms)?;
+        let SingleVoterLog { view, history: passed, writes } =
+            single_voter_log(disk, &self.view, founder, at_ms)?;
         if founder == self.config.node {
-            disk.write(writes, Ack::Durable).done().await?;
+            disk.write(writes, AckLevel::Durable).done().await?;
         }
-        keep(disk, &view, &passed).await
+        store_view(disk, &view, &passed).await
     }
 }
 
-/// The node whose log goes on: the first voter whose rows are in the backup, else the first member.
+/// Returns the node that continues the membership log: the first voter in the backup, or else the
+/// first member.
 fn founder(set: &BackupSet, view: &View) -> NodeId {
     let members = view.members().iter().map(|member| member.id);
     let mut candidates = view.voters().iter().copied().chain(members);
-    candidates.find(|node| set.node(*node).is_some()).expect("the node that is restored is one")
+    candidates.find(|node| set.node(*node).is_some()).expect("the restored node is in the backup")
 }
 
-/// Writes down a view, and the entries that led to it.
-async fn keep(
-    disk: &Disk,
+/// Stores a view and the log entries that led to it.
+async fn store_view(
+    disk: &CommitQueue,
     view: &View,
-    passed: &[atoll_ring::Entry],
+    passed: &[atoll_ring::MembershipEntry],
 ) -> Result<Epoch, RestoreError> {
-    let bytes = |value: Result<Vec<u8>, postcard::Error>| value.expect("plain data");
+    let bytes =
+        |value: Result<Vec<u8>, postcard::Error>| value.expect("serializing to memory cannot fail");
     let mut writes =
         vec![meta::write(Bytes::from_static(rows::VIEW), &bytes(postcard::to_stdvec(view)))];
     for entry in passed {
-        writes.push(meta::write(rows::passed(entry.epoch), &bytes(postcard::to_stdvec(entry))));
+        writes.push(meta::write(
+            rows::history_entry(entry.epoch),
+            &bytes(postcard::to_stdvec(entry)),
+        ));
     }
-    disk.write(writes, Ack::Durable).done().await?;
+    disk.write(writes, AckLevel::Durable).done().await?;
     Ok(view.epoch())
 }
 
 /// Returns the writes that restore a row. The digest of a data row is recomputed.
-fn writes_of(Row { space, name, value, record }: Row) -> impl Iterator<Item = Write> {
-    let record = record.filter(|_| space == Space::Data);
+fn writes_of(
+    VerifiedRow { space, name, value, record }: VerifiedRow,
+) -> impl Iterator<Item = RowWrite> {
+    let record = record.filter(|_| space == Keyspace::Data);
     let digest = record.map(|record| record.summary().write(&name));
-    [Write { space, row: name, value: Some(value) }].into_iter().chain(digest)
+    [RowWrite { space, row: name, value: Some(value) }].into_iter().chain(digest)
 }
 
-/// Moves a data directory out of the way, if there is anything in it. Says where it is now.
+/// Renames a nonempty data directory to get it out of the way, and returns its new path.
 ///
 /// # Errors
-/// A node uses it, it has an unsupported format, or it cannot be moved.
+/// Fails if a node is using it, its format is unsupported, or it cannot be renamed.
 pub fn set_aside(data: &Path) -> Result<Option<PathBuf>, RestoreError> {
     if fs::read_dir(data).map_or(true, |mut entries| entries.next().is_none()) {
         return Ok(None);
     }
-    Directory::check_format(data)?;
+    DataDirectory::check_format(data)?;
     let in_use = || DirectoryError::InUse { path: data.into() };
     let _lock = lock(data)?.ok_or_else(in_use)?;
     let name = |number: u32| {
@@ -342,19 +360,20 @@ pub fn set_aside(data: &Path) -> Result<Option<PathBuf>, RestoreError> {
         name.push(format!(".aside-{number}"));
         PathBuf::from(name)
     };
-    let free = (1..).map(name).find(|path| !path.exists()).expect("numbers do not end");
+    let free =
+        (1..).map(name).find(|path| !path.exists()).expect("an unbounded range has a free number");
     fs::rename(data, &free)?;
     Ok(Some(free))
 }
 
-/// Whether somebody has served from this directory, or may have.
+/// Returns true if a node has, or may have, served from this directory.
 #[must_use]
-pub fn holds_data(data: &Path) -> bool {
+pub fn contains_data(data: &Path) -> bool {
     let has_store = fs::read_dir(data.join("store")).is_ok_and(|mut files| files.next().is_some());
     data.join("identity").exists() || (has_store && !data.join("unsettled").exists())
 }
 
 fn read_view(path: &Path) -> Result<View, String> {
     let text = small_file::read_text(path, VIEW_BYTES_MAX).map_err(|error| error.to_string())?;
-    serde_json::from_str(&text).map_err(small_file::in_short)
+    serde_json::from_str(&text).map_err(small_file::truncate_message)
 }

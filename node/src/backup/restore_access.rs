@@ -2,72 +2,75 @@
 //!
 //! A backup holds the access state of its time. A restore joins into it whatever is still known of
 //! the time since. If that knowledge may be incomplete, the result is
-//! [suspended](Access::is_suspended) until an operator confirms it.
+//! [suspended](AccessControl::is_suspended) until an operator confirms it.
 
 use std::{
     fs,
     time::{Duration, UNIX_EPOCH},
 };
 
-use atoll_wire::{Access, Ack, BackupRow};
+use atoll_wire::{AccessControl, AckLevel, BackupRow};
 use bytes::Bytes;
 
-use super::{file::Reader, set::BackupSet};
+use super::{file::BackupFileReader, set::BackupSet};
 use crate::{
     config::NodeConfig,
     storage::{
-        Space, Store as _, StoreError, commit::Disk, directory::Directory, engine::EngineStore,
-        meta, rows,
+        Keyspace, Store as _, StoreError, commit::CommitQueue, directory::DataDirectory,
+        engine::EngineStore, meta, rows,
     },
 };
 
 /// The access state in a data directory that a restore is about to replace.
-pub struct Replaced {
+pub struct ReplacedAccess {
     /// The grants and revocations in the directory.
-    pub access: Access,
+    pub access: AccessControl,
     /// True if the node has used this very directory since before the backup. A directory that was
     /// emptied, copied or restored since then may lack later removals.
     pub is_continuous: bool,
 }
 
 /// Reads the access state of a stopped node. Returns `None` if there is no readable data.
-pub fn replaced(set: &BackupSet, config: &NodeConfig) -> Option<Replaced> {
-    if !Directory::is_in_use(&config.data) {
+pub fn read_replaced(set: &BackupSet, config: &NodeConfig) -> Option<ReplacedAccess> {
+    if !DataDirectory::is_in_use(&config.data) {
         return None;
     }
     let manifest = set.manifest();
-    let directory = Directory::open(&config.data, manifest.cluster, config.node, false).ok()?;
+    let directory = DataDirectory::open(&config.data, manifest.cluster, config.node, false).ok()?;
     let store = EngineStore::open(&directory.store()).ok()?;
-    let access = decode(store.get(Space::Meta, &Bytes::from_static(rows::ACCESS)).ok()?).ok()?;
+    let access = decode(store.get(Keyspace::Meta, &Bytes::from_static(rows::ACCESS)).ok()?).ok()?;
     // The identity file is rewritten whenever the node starts from another directory.
-    let settled = fs::metadata(config.data.join("identity")).and_then(|file| file.modified());
+    let modified = fs::metadata(config.data.join("identity")).and_then(|file| file.modified());
     let is_continuous = directory.copied_from().is_none()
         && store.lost().is_none()
-        && settled.is_ok_and(|at| at <= UNIX_EPOCH + Duration::from_millis(manifest.taken_ms));
-    Some(Replaced { access, is_continuous })
+        && modified.is_ok_and(|at| at <= UNIX_EPOCH + Duration::from_millis(manifest.taken_ms));
+    Some(ReplacedAccess { access, is_continuous })
 }
 
 /// Returns the access state in the first readable node file of a backup. Returns the default state
 /// if there is none, for example because only the manifest was copied to this host.
-pub fn in_backup(set: &BackupSet) -> Access {
+pub fn in_backup(set: &BackupSet) -> AccessControl {
     let of_node = |node| {
-        let mut file = Reader::open(&set.file(node)).ok()?;
+        let mut file = BackupFileReader::open(&set.file(node)).ok()?;
         while let Some(page) = file.next_rows().ok()? {
             let is_access = |row: &BackupRow| {
-                Space::ALL.get(usize::from(row.space)) == Some(&Space::Meta)
+                Keyspace::ALL.get(usize::from(row.space)) == Some(&Keyspace::Meta)
                     && row.row == rows::ACCESS
             };
             if let Some(row) = page.into_iter().find(is_access) {
                 return decode(Some(row.value)).ok();
             }
         }
-        Some(Access::default())
+        Some(AccessControl::default())
     };
     set.view().members().iter().find_map(|member| of_node(member.id)).unwrap_or_default()
 }
 
 /// Joins `later` into the access state on a disk, and returns the result.
-pub(crate) async fn merge(disk: &Disk, later: &Access) -> Result<Access, StoreError> {
+pub(crate) async fn merge(
+    disk: &CommitQueue,
+    later: &AccessControl,
+) -> Result<AccessControl, StoreError> {
     let mut access = stored(disk)?;
     access.forget_confirmations();
     access.join(later);
@@ -76,18 +79,18 @@ pub(crate) async fn merge(disk: &Disk, later: &Access) -> Result<Access, StoreEr
 }
 
 /// Reads the access state of a node that does not run.
-pub(crate) fn stored(disk: &Disk) -> Result<Access, StoreError> {
-    decode(disk.get(Space::Meta, &Bytes::from_static(rows::ACCESS))?)
+pub(crate) fn stored(disk: &CommitQueue) -> Result<AccessControl, StoreError> {
+    decode(disk.get(Keyspace::Meta, &Bytes::from_static(rows::ACCESS))?)
 }
 
 /// Replaces the access state of a node that does not run.
-pub(crate) async fn store(disk: &Disk, access: &Access) -> Result<(), StoreError> {
+pub(crate) async fn store(disk: &CommitQueue, access: &AccessControl) -> Result<(), StoreError> {
     let write = meta::write(Bytes::from_static(rows::ACCESS), &access.encode());
-    disk.write(vec![write], Ack::Durable).done().await
+    disk.write(vec![write], AckLevel::Durable).done().await
 }
 
-fn decode(stored: Option<Bytes>) -> Result<Access, StoreError> {
-    let Some(stored) = stored else { return Ok(Access::default()) };
-    Access::decode(&meta::open(rows::ACCESS, &stored)?)
+fn decode(stored: Option<Bytes>) -> Result<AccessControl, StoreError> {
+    let Some(stored) = stored else { return Ok(AccessControl::default()) };
+    AccessControl::decode(&meta::open(rows::ACCESS, &stored)?)
         .map_err(|error| StoreError(format!("cannot read the stored grants: {error}")))
 }

@@ -19,10 +19,10 @@ use std::{
 };
 
 use atoll_ring::{Epoch, NodeId};
-use atoll_transport::{Boxed, CallError, Transport};
+use atoll_transport::{BoxFuture, CallError, Transport};
 use atoll_wire::{
-    Access, BucketChange, Change, Effect, Envelope, ErrorCode, Failure, Lane, Reply, Request, Role,
-    bucket::Registry,
+    AccessControl, BucketChange, Channel, Envelope, ErrorCode, Failure, RegistryChange, Reply,
+    Request, Role, WriteEffect, bucket::Registry,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -38,36 +38,36 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A [`Transport`] that pushes the access state to a peer before any data.
 #[derive(Clone)]
-pub(crate) struct AccessBarrier(Arc<Shared>);
+pub(crate) struct AccessBarrier(Arc<BarrierInner>);
 
-struct Shared {
+struct BarrierInner {
     transport: Arc<dyn Transport>,
     /// The cluster's default replica count, which an encoded registry needs.
     replicas: u8,
     /// False while the access state is that of a new cluster, which every peer has.
     is_active: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<BarrierState>,
 }
 
 #[derive(Default)]
-struct State {
+struct BarrierState {
     /// Counts the changes of the access state.
     version: u64,
     /// An encoded registry that holds only the access state.
     registry: Bytes,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: BTreeMap<NodeId, BarrierPeer>,
 }
 
-struct Peer {
+struct BarrierPeer {
     /// The newest version that the peer is known to have; 0 if none.
     version: u64,
     /// Allows one push at a time.
     pushing: Arc<Semaphore>,
 }
 
-impl State {
-    fn peer(&mut self, peer: NodeId) -> &mut Peer {
-        let unknown = || Peer { version: 0, pushing: Arc::new(Semaphore::new(1)) };
+impl BarrierState {
+    fn peer(&mut self, peer: NodeId) -> &mut BarrierPeer {
+        let unknown = || BarrierPeer { version: 0, pushing: Arc::new(Semaphore::new(1)) };
         self.peers.entry(peer).or_insert_with(unknown)
     }
 }
@@ -92,12 +92,12 @@ pub(crate) fn carries_data(request: &Request) -> bool {
 impl AccessBarrier {
     pub(crate) fn new(transport: Arc<dyn Transport>, replicas: u8) -> Self {
         let (is_active, state) = (AtomicBool::new(false), Mutex::default());
-        AccessBarrier(Arc::new(Shared { transport, replicas, is_active, state }))
+        AccessBarrier(Arc::new(BarrierInner { transport, replicas, is_active, state }))
     }
 
     /// Sets the access state that peers must have from now on.
-    pub(crate) fn require(&self, access: &Access) {
-        if *access == Access::default() || mutation::is_on(Mutation::SkipAccessBarrier) {
+    pub(crate) fn require(&self, access: &AccessControl) {
+        if *access == AccessControl::default() || mutation::is_on(Mutation::SkipAccessBarrier) {
             return;
         }
         let mut registry = Registry::new(self.0.replicas);
@@ -141,12 +141,13 @@ impl AccessBarrier {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         };
-        match tokio::time::timeout(Duration::from_millis(request.left_ms.into()), pushed).await {
+        match tokio::time::timeout(Duration::from_millis(request.remaining_ms.into()), pushed).await
+        {
             Ok(()) => reply,
             Err(_) => {
                 let detail = format!("cannot send the current grants and revocations to {peer}");
                 let failure = Failure::refused(ErrorCode::DeadlinePassed, detail);
-                Reply::Failed(Box::new(Failure { effect: Effect::Unknown, ..failure }))
+                Reply::Failed(Box::new(Failure { effect: WriteEffect::Unknown, ..failure }))
             }
         }
     }
@@ -155,18 +156,18 @@ impl AccessBarrier {
     async fn push(&self, peer: NodeId, template: &Envelope) -> Result<(), CallError> {
         let pushing = self.0.state.lock().peer(peer).pushing.clone();
         let _permit = pushing.acquire().await.expect("the semaphore is never closed");
-        let left_ms = PUSH_TIMEOUT.as_millis().try_into().expect("the timeout is short");
+        let remaining_ms = PUSH_TIMEOUT.as_millis().try_into().expect("the timeout is short");
         let envelope =
-            Envelope { left_ms, operation: 0, trace: false, role: Role::Node, ..*template };
+            Envelope { remaining_ms, operation: 0, trace: false, role: Role::Node, ..*template };
         while self.blocks(peer) {
             let (version, registry) = {
                 let state = self.0.state.lock();
                 (state.version, state.registry.clone())
             };
-            let join = BucketChange { change: Change::Join, asked_ms: 0, registry };
+            let join = BucketChange { change: RegistryChange::Join, requested_ms: 0, registry };
             let call = self.0.transport.call(
                 peer,
-                Lane::Control,
+                Channel::Control,
                 envelope.clone(),
                 Request::BucketChange(join),
             );
@@ -176,7 +177,11 @@ impl AccessBarrier {
                 }
                 Ok(Err(error)) if error.not_sent() => return Err(error),
                 // The request that waits for the push has not been sent.
-                _ => return Err(CallError::Down("it has not accepted the current grants".into())),
+                _ => {
+                    return Err(CallError::Down(
+                        "the node has not accepted the current grants".into(),
+                    ));
+                }
             }
         }
         Ok(())
@@ -187,29 +192,29 @@ impl Transport for AccessBarrier {
     fn call(
         &self,
         to: NodeId,
-        lane: Lane,
+        channel: Channel,
         envelope: Envelope,
         request: Request,
-    ) -> Boxed<Result<(Epoch, Reply), CallError>> {
+    ) -> BoxFuture<Result<(Epoch, Reply), CallError>> {
         if !carries_data(&request) || !self.blocks(to) {
-            return self.0.transport.call(to, lane, envelope, request);
+            return self.0.transport.call(to, channel, envelope, request);
         }
         let barrier = self.clone();
         Box::pin(async move {
             barrier.push(to, &envelope).await?;
-            barrier.0.transport.call(to, lane, envelope, request).await
+            barrier.0.transport.call(to, channel, envelope, request).await
         })
     }
 
-    fn heard_from(&self, node: NodeId) {
-        self.0.transport.heard_from(node);
+    fn on_peer_activity(&self, node: NodeId) {
+        self.0.transport.on_peer_activity(node);
     }
 
-    fn meet(&self, node: NodeId, address: SocketAddr) {
-        self.0.transport.meet(node, address);
+    fn add_provisional_peer(&self, node: NodeId, address: SocketAddr) {
+        self.0.transport.add_provisional_peer(node, address);
     }
 
-    fn follow(&self, members: &[(NodeId, SocketAddr)]) {
-        self.0.transport.follow(members);
+    fn set_members(&self, members: &[(NodeId, SocketAddr)]) {
+        self.0.transport.set_members(members);
     }
 }

@@ -1,17 +1,20 @@
-//! Authorization of nodes: a certificate says who somebody is, the view whether that counts for anything.
+//! Authorization of nodes. The certificate identifies the sender, and the view determines what it
+//! may do.
 //!
-//! A certificate outlives what it was made for: the node was removed, or never came. So whoever speaks as a node is looked up in
-//! our view before anything else is done.
+//! A certificate stays valid after its node was removed, or if the node never joined. Every sender
+//! in the node role is therefore first looked up in the local view.
 //!
-//! | the sender | gets |
+//! | sender | permitted requests |
 //! |---|---|
-//! | is a member | whatever the message is for; voters and owners alone get more, see there |
-//! | was removed | the view, which tells it so |
-//! | is invited, and in time | the view, and its registration |
-//! | is nobody we know | nothing. If it speaks of a newer view than ours it waits until we have that from a member |
+//! | member | all; requests for voters or owners have further checks in their handlers |
+//! | removed | the view, from which it learns of its removal |
+//! | invited, not expired | the view and its own registration |
+//! | unknown | none; if it has a newer epoch, it waits until a member has supplied that view |
 //!
-//! **Who is believed about the view.** Members, because a stranger could make one up. A node that was away while all members were
-//! replaced knows strangers only: after [`STRANDED_AFTER`] without a member within reach it asks them.
+//! **Trusted sources of views.** Only members are trusted, because an unknown node could forge a
+//! view. However, if all members were replaced while this node was offline, it knows none of the
+//! current ones. After [`ISOLATED_AFTER`] without a reachable member, it accepts views from unknown
+//! nodes.
 
 use std::time::Duration;
 
@@ -23,120 +26,131 @@ use tokio::time::Instant;
 
 use crate::cluster::Cluster;
 
-/// How long strangers alone must have been heard before they are asked for a view. A node that starts hears members first.
-const STRANDED_AFTER: Duration = Duration::from_secs(5);
+/// The time for which only unknown nodes must have been in contact before a view is requested from
+/// them. A starting node normally reaches a member sooner.
+const ISOLATED_AFTER: Duration = Duration::from_secs(5);
 
-/// What a view says of somebody with a node's certificate.
+/// The membership status of a sender with a node certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum SenderStatus {
     Member,
     Removed(Epoch),
     Invited,
-    Stranger,
+    Unknown,
 }
 
-impl Standing {
-    fn of(view: &View, node: NodeId, wall_ms: impl Fn() -> u64) -> Self {
+impl SenderStatus {
+    fn from_view(view: &View, node: NodeId, wall_ms: impl Fn() -> u64) -> Self {
         if view.member(node).is_some() {
-            return Standing::Member;
+            return SenderStatus::Member;
         }
         if let Some(since) = view.removed_since(node) {
-            return Standing::Removed(since);
+            return SenderStatus::Removed(since);
         }
         let is_open = |open: &Invitation| open.node == node && open.expires_ms >= wall_ms();
-        if view.invitations().iter().any(is_open) { Standing::Invited } else { Standing::Stranger }
+        if view.invitations().iter().any(is_open) {
+            SenderStatus::Invited
+        } else {
+            SenderStatus::Unknown
+        }
     }
 }
 
-/// Whether a request is served.
+/// The result of authorizing a request.
 #[derive(Debug)]
-pub(crate) enum Verdict {
-    Served,
-    /// Not before our view is the one that the sender speaks of.
+pub(crate) enum AuthorizationDecision {
+    Allowed,
+    /// The request must wait until the local view has reached the sender's epoch.
     AfterCatchUp,
     Refused(Failure),
 }
 
-/// Whether our view lets the sender ask for this. Clients are not nodes: what they may do is in their certificate alone.
-pub(crate) fn judge(
+/// Authorizes a request against the local view. Clients are always allowed here, because their
+/// permissions do not depend on the view.
+pub(crate) fn authorize(
     cluster: &Cluster,
     caller: &Caller,
     envelope: &Envelope,
     request: &Request,
-) -> Verdict {
+) -> AuthorizationDecision {
     if envelope.role != Role::Node {
-        return Verdict::Served;
+        return AuthorizationDecision::Allowed;
     }
-    let refused = |code, detail| Verdict::Refused(Failure::refused(code, detail));
+    let refused = |code, detail| AuthorizationDecision::Refused(Failure::refused(code, detail));
     let Some(peer) = caller.node else {
-        return refused(ErrorCode::NotPermitted, "a node says who it is".into());
+        return refused(
+            ErrorCode::NotPermitted,
+            "a request in the node role requires a node ID in the hello".into(),
+        );
     };
     let view = cluster.view();
-    match (Standing::of(&view, peer, || cluster.clock.wall_ms()), request) {
-        (Standing::Member, _)
+    match (SenderStatus::from_view(&view, peer, || cluster.clock.wall_ms()), request) {
+        (SenderStatus::Member, _)
         | (_, Request::Hello(_))
-        | (Standing::Removed(_) | Standing::Invited, Request::View(_))
-        | (Standing::Invited, Request::Propose(_)) => Verdict::Served,
-        (Standing::Removed(since), _) => {
+        | (SenderStatus::Removed(_) | SenderStatus::Invited, Request::View(_))
+        | (SenderStatus::Invited, Request::Propose(_)) => AuthorizationDecision::Allowed,
+        (SenderStatus::Removed(since), _) => {
             let detail = format!("{peer} was removed from the ring in epoch {since}");
             refused(ErrorCode::Removed, detail)
         }
-        (Standing::Invited | Standing::Stranger, _) if envelope.epoch > view.epoch() => {
-            Verdict::AfterCatchUp
+        (SenderStatus::Invited | SenderStatus::Unknown, _) if envelope.epoch > view.epoch() => {
+            AuthorizationDecision::AfterCatchUp
         }
-        (Standing::Invited | Standing::Stranger, _) => {
+        (SenderStatus::Invited | SenderStatus::Unknown, _) => {
             let detail = format!(
-                "{peer} is no member of the ring and no invitation for it is open; an operator makes one: atoll cluster token"
+                "{peer} is not a member of the ring and has no valid invitation; an \
+                     operator can create one: atoll cluster invite"
             );
             refused(ErrorCode::NotPermitted, detail)
         }
     }
 }
 
-/// Whether nobody but strangers is there.
+/// Tracks whether only unknown nodes are reachable.
 #[derive(Default)]
-pub(crate) struct Stranded {
-    /// Since when, as far as they have been heard.
+pub(crate) struct Isolated {
+    /// The time of the first contact from an unknown node while no member was reachable.
     since: Mutex<Option<Instant>>,
 }
 
-impl Stranded {
-    /// A stranger has spoken, and this is how many members are within reach.
-    fn hears_stranger(&self, now: Instant, members_up: usize) -> bool {
+impl Isolated {
+    /// Records a message from an unknown node. Returns true if no member has been reachable for
+    /// [`ISOLATED_AFTER`].
+    fn on_unknown_peer(&self, now: Instant, members_up: usize) -> bool {
         let mut since = self.since.lock();
         if members_up > 0 {
             *since = None;
             return false;
         }
-        now - *since.get_or_insert(now) >= STRANDED_AFTER
+        now - *since.get_or_insert(now) >= ISOLATED_AFTER
     }
 }
 
-/// Whether this peer may tell us of a newer view.
-pub(crate) fn is_believed(cluster: &Cluster, peer: NodeId) -> bool {
+/// Returns true if a newer view may be fetched from this peer.
+pub(crate) fn is_trusted_view_source(cluster: &Cluster, peer: NodeId) -> bool {
     let view = cluster.view();
     if view.member(peer).is_some() {
         return true;
     }
     let others = cluster.others();
     let up = others.iter().filter(|other| cluster.failure_detector.is_up(**other)).count();
-    let is_stranded = cluster.stranded.hears_stranger(cluster.clock.now(), up);
-    is_stranded && !others.is_empty() && view.removed_since(peer).is_none()
+    let is_isolated = cluster.isolated.on_unknown_peer(cluster.clock.now(), up);
+    is_isolated && !others.is_empty() && view.removed_since(peer).is_none()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Strangers are listened to when nobody else was there for a while, and a member that shows up ends that.
+    /// A reachable member resets the timer.
     #[tokio::test(start_paused = true)]
-    async fn strangers_are_asked_when_nobody_else_is_left() {
-        let (stranded, began) = (Stranded::default(), Instant::now());
-        let after = |seconds| began + Duration::from_secs(seconds);
-        assert!(!stranded.hears_stranger(after(0), 0));
-        assert!(!stranded.hears_stranger(after(4), 0));
-        assert!(!stranded.hears_stranger(after(6), 1), "a member knows better");
-        assert!(!stranded.hears_stranger(after(7), 0), "the time begins anew");
-        assert!(stranded.hears_stranger(after(12), 0));
+    async fn unknown_peers_are_trusted_only_after_isolation_period() {
+        let (isolated, started) = (Isolated::default(), Instant::now());
+        let after = |seconds| started + Duration::from_secs(seconds);
+        assert!(!isolated.on_unknown_peer(after(0), 0));
+        assert!(!isolated.on_unknown_peer(after(4), 0));
+        assert!(!isolated.on_unknown_peer(after(6), 1), "a member is reachable");
+        assert!(!isolated.on_unknown_peer(after(7), 0), "the timer has restarted");
+        assert!(isolated.on_unknown_peer(after(12), 0));
     }
 }

@@ -1,19 +1,22 @@
-//! Batches: what a node asks of another in one turn of the event loop travels in one message, and is answered together.
+//! Batching: requests to the same node within one event loop iteration share one message and one
+//! reply.
 //!
-//! Most of what a replicate costs is not the join but the message, the task and the wake-up. Under load several keys are on their
-//! way to the same owner at once, and share these. A lone request does not wait for company, and travels as it always did: the queue
-//! is emptied as soon as everything that is ready now has had its turn.
+//! Most of the cost of a replicate request is the message, the task and the wake-up, not the merge.
+//! Under load, several keys go to the same owner at once and share this cost. A single request is
+//! not delayed and is sent unbatched, because the queue is flushed as soon as all currently ready
+//! tasks have run.
 //!
-//! Nobody above notices. Each request has an envelope with a deadline, an answer and an error of its own, and what the other side
-//! leaves unanswered is asked again alone. On the other side is [`crate::replica::batch`].
+//! Batching is transparent to callers. Each request keeps its own envelope, deadline, reply and
+//! error, and a request that the peer leaves unanswered is retried individually. The receiving side
+//! is [`crate::replica::batch`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_ring::{Epoch, NodeId};
-use atoll_transport::{Boxed, CallError};
+use atoll_transport::{BoxFuture, CallError};
 use atoll_wire::{
-    Ack, Batch, Envelope, Lane, Reply, Request,
-    frame::{Encoded, encode_request},
+    AckLevel, Channel, Envelope, InternodeBatch, Reply, Request,
+    frame::{EncodedFrame, encode_request},
     limits::{BATCH_BYTES_MAX, BATCH_MAX},
 };
 use futures_util::future::join_all;
@@ -22,149 +25,161 @@ use tokio::sync::oneshot;
 
 use crate::{cluster::Cluster, short_paths, threads::Scope};
 
-type Answered = Result<(Epoch, Reply), CallError>;
+type BatchCallResult = Result<(Epoch, Reply), CallError>;
 
-/// What waits for the end of this turn; none, once the node has ended.
-pub(crate) struct Batches(Mutex<Option<Waiting>>);
+/// The requests waiting for the next flush; `None` once the node has stopped.
+pub(crate) struct BatchQueues(Mutex<Option<QueuedByPeer>>);
 
-type Waiting = BTreeMap<(NodeId, Sort), Vec<Asked>>;
+type QueuedByPeer = BTreeMap<(NodeId, BatchClass), Vec<QueuedRequest>>;
 
-impl Default for Batches {
+impl Default for BatchQueues {
     fn default() -> Self {
-        Batches(Mutex::new(Some(Waiting::new())))
+        BatchQueues(Mutex::new(Some(QueuedByPeer::new())))
     }
 }
 
-impl Batches {
-    /// Nobody sends any more: whoever waits hears it.
-    pub(crate) fn end(&self) {
+impl BatchQueues {
+    /// Stops batching and fails all queued requests.
+    pub(crate) fn close(&self) {
         self.0.lock().take();
     }
 }
 
-/// What is answered at the same moment.
+/// A class of requests that are answered at the same point and can share a batch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Sort {
+enum BatchClass {
     Fetch,
-    Replicate(Ack),
+    Replicate(AckLevel),
 }
 
-impl Sort {
-    /// Of what may travel with others: small, and of the usual kind.
-    fn of(envelope: &Envelope, request: &Request) -> Option<Sort> {
+impl BatchClass {
+    /// Returns the class of a request, or `None` if it is too large or unusual to batch.
+    fn for_request(envelope: &Envelope, request: &Request) -> Option<BatchClass> {
         match request {
             _ if envelope.trace || !short_paths::are_on() => None,
-            Request::Replicate(asked) if asked.hint_for.is_none() => {
-                let is_small = asked.state.len() + asked.key.len() < BATCH_BYTES_MAX / 4;
-                is_small.then_some(Sort::Replicate(asked.ack))
+            Request::Replicate(body) if body.hint_for.is_none() => {
+                let is_small = body.state.len() + body.key.len() < BATCH_BYTES_MAX / 4;
+                is_small.then_some(BatchClass::Replicate(body.ack))
             }
-            Request::Fetch(asked) if !asked.durable => Some(Sort::Fetch),
+            Request::Fetch(body) if !body.durable => Some(BatchClass::Fetch),
             _ => None,
         }
     }
 }
 
-struct Asked {
+struct QueuedRequest {
     envelope: Envelope,
     request: Request,
-    answer: oneshot::Sender<Answered>,
+    reply_sender: oneshot::Sender<BatchCallResult>,
 }
 
 impl Cluster {
-    /// Asks another node for something about a key.
-    pub(crate) fn ask(
+    /// Sends a single-key request to another node, batching it if possible.
+    pub(crate) fn call_batched(
         self: &Arc<Self>,
         to: NodeId,
         envelope: Envelope,
         request: Request,
-    ) -> Boxed<Answered> {
-        let Some(sort) = Sort::of(&envelope, &request) else {
-            return self.transport.call(to, Lane::Request, envelope, request);
+    ) -> BoxFuture<BatchCallResult> {
+        let Some(class) = BatchClass::for_request(&envelope, &request) else {
+            return self.transport.call(to, Channel::Request, envelope, request);
         };
-        let (answer, answered) = oneshot::channel();
+        let (reply_sender, reply_receiver) = oneshot::channel();
         let is_first = match &mut *self.batches.0.lock() {
-            Some(waiting) => {
-                let waiting = waiting.entry((to, sort)).or_default();
-                waiting.push(Asked { envelope, request, answer });
-                waiting.len() == 1
+            Some(queue) => {
+                let queue = queue.entry((to, class)).or_default();
+                queue.push(QueuedRequest { envelope, request, reply_sender });
+                queue.len() == 1
             }
             None => false,
         };
         if is_first {
             let cluster = self.clone();
-            self.tasks.spawn_in(Scope::Shared, async move { cluster.send_waiting(to, sort).await });
+            self.tasks.spawn_in(Scope::Shared, async move { cluster.flush_batch(to, class).await });
         }
         Box::pin(async move {
-            answered.await.unwrap_or_else(|_| Err(CallError::Lost("the node is stopping".into())))
+            reply_receiver
+                .await
+                .unwrap_or_else(|_| Err(CallError::Lost("the node is stopping".into())))
         })
     }
 
-    async fn send_waiting(self: Arc<Self>, to: NodeId, sort: Sort) {
-        tokio::task::yield_now().await; // all that is ready has its turn
-        let mut waiting = {
+    async fn flush_batch(self: Arc<Self>, to: NodeId, class: BatchClass) {
+        tokio::task::yield_now().await; // Let all ready tasks queue their requests.
+        let mut queue = {
             let mut all = self.batches.0.lock();
-            let waiting = all.as_mut().and_then(|all| all.get_mut(&(to, sort)));
-            waiting.map(std::mem::take).unwrap_or_default()
+            let queue = all.as_mut().and_then(|all| all.get_mut(&(to, class)));
+            queue.map(std::mem::take).unwrap_or_default()
         };
         let mut groups = Vec::with_capacity(1);
-        while !waiting.is_empty() {
-            groups.push(self.exchange(to, Group::first_of(&mut waiting)));
+        while !queue.is_empty() {
+            groups.push(self.exchange(to, BatchGroup::take_first(&mut queue)));
         }
         join_all(groups).await;
     }
 
-    /// Sends a group and hands out the answers.
-    async fn exchange(&self, to: NodeId, Group { asked, frames }: Group) {
-        if asked.len() < 2 {
-            return self.ask_alone(to, asked).await;
+    /// Sends a group and delivers the replies.
+    async fn exchange(&self, to: NodeId, BatchGroup { requests, frames }: BatchGroup) {
+        if requests.len() < 2 {
+            return self.call_individually(to, requests).await;
         }
-        let mut envelope = asked[0].envelope.clone();
-        envelope.left_ms = asked.iter().map(|asked| asked.envelope.left_ms).max().unwrap_or(0);
-        let batch = Request::Batch(Batch::of(&frames));
-        let answer = self.transport.call(to, Lane::Request, envelope, batch).await;
-        let mut asked: Vec<Option<Asked>> = asked.into_iter().map(Some).collect();
-        match answer {
+        let mut envelope = requests[0].envelope.clone();
+        envelope.remaining_ms =
+            requests.iter().map(|queued| queued.envelope.remaining_ms).max().unwrap_or(0);
+        let batch = Request::Batch(InternodeBatch::new(&frames));
+        let result = self.transport.call(to, Channel::Request, envelope, batch).await;
+        let mut requests: Vec<Option<QueuedRequest>> = requests.into_iter().map(Some).collect();
+        match result {
             Ok((_, Reply::Batched(batched))) => {
-                for frame in batched.read().unwrap_or_default() {
-                    let place = usize::try_from(frame.id).unwrap_or(usize::MAX);
-                    if let Some(asked) = asked.get_mut(place).and_then(Option::take) {
-                        let answer = frame.reply().map_err(|e| CallError::Lost(e.to_string()));
-                        let _ = asked.answer.send(answer); // whoever asked may have given up
+                for frame in batched.decode_frames().unwrap_or_default() {
+                    let index = usize::try_from(frame.id).unwrap_or(usize::MAX);
+                    if let Some(queued) = requests.get_mut(index).and_then(Option::take) {
+                        let reply = frame.reply().map_err(|e| CallError::Lost(e.to_string()));
+                        let _ = queued.reply_sender.send(reply); // The caller may have been cancelled.
                     }
                 }
             }
-            Err(CallError::Unsendable(_)) => {} // nothing was sent; the requests go singly
+            // Nothing was sent, so the requests are sent individually.
+            Err(CallError::Unsendable(_)) => {}
             other => {
-                for asked in asked.iter_mut().filter_map(Option::take) {
-                    let _ = asked.answer.send(other.clone());
+                for queued in requests.iter_mut().filter_map(Option::take) {
+                    let _ = queued.reply_sender.send(other.clone());
                 }
             }
         }
-        self.ask_alone(to, asked.into_iter().flatten()).await;
+        self.call_individually(to, requests.into_iter().flatten()).await;
     }
 
-    async fn ask_alone(&self, to: NodeId, asked: impl IntoIterator<Item = Asked>) {
-        let each = asked.into_iter().map(|Asked { envelope, request, answer }| async move {
-            let call = self.transport.call(to, Lane::Request, envelope, request);
-            let _ = answer.send(call.await);
-        });
+    async fn call_individually(
+        &self,
+        to: NodeId,
+        requests: impl IntoIterator<Item = QueuedRequest>,
+    ) {
+        let each = requests.into_iter().map(
+            |QueuedRequest { envelope, request, reply_sender }| async move {
+                let call = self.transport.call(to, Channel::Request, envelope, request);
+                let _ = reply_sender.send(call.await);
+            },
+        );
         join_all(each).await;
     }
 }
 
-/// What goes in one message, and the frames of it; of a lone request there are none.
-struct Group {
-    asked: Vec<Asked>,
-    frames: Vec<Encoded>,
+/// The requests for one message and their encoded frames. A request that cannot be batched has no
+/// frame.
+struct BatchGroup {
+    requests: Vec<QueuedRequest>,
+    frames: Vec<EncodedFrame>,
 }
 
-impl Group {
-    /// As many of the first as fit. Their ids are their places: they are known to this message alone.
-    fn first_of(waiting: &mut Vec<Asked>) -> Self {
+impl BatchGroup {
+    /// Takes as many requests from the front as fit. Their frame IDs are their indexes within this
+    /// batch.
+    fn take_first(queue: &mut Vec<QueuedRequest>) -> Self {
         let (mut frames, mut bytes) = (Vec::new(), 0);
-        for (id, asked) in (0..).zip(waiting.iter().take(BATCH_MAX)) {
-            let Ok([head, tail]) = encode_request(id, &asked.envelope, &asked.request) else {
-                break; // alone it says why
+        for (id, queued) in (0..).zip(queue.iter().take(BATCH_MAX)) {
+            let Ok([head, tail]) = encode_request(id, &queued.envelope, &queued.request) else {
+                break; // Sending it individually reports the error.
             };
             bytes += head.len() + tail.len();
             if bytes > BATCH_BYTES_MAX {
@@ -172,7 +187,7 @@ impl Group {
             }
             frames.push([head, tail]);
         }
-        let rest = waiting.split_off(frames.len().max(1));
-        Group { asked: std::mem::replace(waiting, rest), frames }
+        let rest = queue.split_off(frames.len().max(1));
+        BatchGroup { requests: std::mem::replace(queue, rest), frames }
     }
 }

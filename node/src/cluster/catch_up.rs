@@ -1,90 +1,91 @@
-//! Views travel by themselves: every message carries its sender's epoch, and whoever is behind asks the sender for what it
-//! misses. One question at a time, however many messages say the same.
+//! View propagation. Every message carries its sender's epoch, and a node that is behind fetches
+//! the missing changes from the sender. At most one fetch is in progress at a time.
 
 use std::time::Duration;
 
-use atoll_ring::{Entry, Epoch, NodeId, Update, View};
-use atoll_wire::{Lane, Reply, Request, ViewQuery};
+use atoll_ring::{Epoch, MembershipEntry, NodeId, View, ViewUpdate};
+use atoll_wire::{Channel, Reply, Request, ViewQuery};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     cluster::Cluster,
-    storage::{Space, meta, rows},
+    storage::{Keyspace, meta, rows},
 };
 
-/// How long a peer may take to send what we miss.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// The timeout for fetching a view update.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Who is known to be ahead.
+/// Tracks the peer with the newest known epoch.
 #[derive(Default)]
 pub(crate) struct CatchUp {
     ahead: Mutex<Option<(Epoch, NodeId)>>,
-    heard: Notify,
-    /// There is a new view.
+    peer_ahead: Notify,
+    /// Notified when a new view is installed.
     pub(crate) changed: Notify,
 }
 
 impl CatchUp {
-    /// A peer speaks of this epoch, and it is newer than ours.
-    pub(crate) fn behind(&self, peer: NodeId, epoch: Epoch) {
+    /// Records that a peer has an epoch newer than the local one.
+    pub(crate) fn on_newer_epoch(&self, peer: NodeId, epoch: Epoch) {
         let mut ahead = self.ahead.lock();
         if ahead.is_none_or(|(known, _)| known <= epoch) {
-            *ahead = Some((epoch, peer)); // the one who spoke last is the most likely to answer
-            self.heard.notify_one();
+            *ahead = Some((epoch, peer)); // The most recent sender is the most likely to respond.
+            self.peer_ahead.notify_one();
         }
     }
 }
 
 /// Waits until a peer is ahead and fetches its view. Returns the view and, if the peer sent them,
 /// the log entries that led to it.
-pub(crate) async fn next_view(cluster: &Cluster) -> (View, Vec<Entry>) {
+pub(crate) async fn next_view(cluster: &Cluster) -> (View, Vec<MembershipEntry>) {
     loop {
         let ahead = cluster.catch_up.ahead.lock().take();
         let Some((epoch, peer)) = ahead.filter(|(epoch, _)| *epoch > cluster.view().epoch()) else {
-            cluster.catch_up.heard.notified().await;
+            cluster.catch_up.peer_ahead.notified().await;
             continue;
         };
-        let envelope = cluster.envelope(cluster.clock.now() + ANSWER_LIMIT, 0);
-        let asked = Request::View(ViewQuery { have: cluster.view().epoch().0 });
-        let call = cluster.transport.call(peer, Lane::Control, envelope, asked);
-        let Ok(Ok((_, Reply::View(reply)))) = tokio::time::timeout(ANSWER_LIMIT, call).await else {
-            continue; // whoever is ahead says so again
+        let envelope = cluster.envelope(cluster.clock.now() + FETCH_TIMEOUT, 0);
+        let request = Request::View(ViewQuery { known_epoch: cluster.view().epoch().0 });
+        let call = cluster.transport.call(peer, Channel::Control, envelope, request);
+        let Ok(Ok((_, Reply::View(reply)))) = tokio::time::timeout(FETCH_TIMEOUT, call).await
+        else {
+            continue; // The peer's next message triggers another attempt.
         };
-        let Ok(update) = postcard::from_bytes::<Update>(&reply.view) else {
-            tracing::warn!(%peer, %epoch, "sent something that is no view");
+        let Ok(update) = postcard::from_bytes::<ViewUpdate>(&reply.view) else {
+            tracing::warn!(%peer, %epoch, "the peer sent a malformed view update");
             continue;
         };
         let view = match cluster.view().follow(&update) {
             Ok(view) => view,
-            Err(why) => {
-                tracing::warn!(%peer, %epoch, %why, "sent an update that does not fit");
+            Err(error) => {
+                tracing::warn!(%peer, %epoch, %error, "the peer sent a view update that cannot be applied");
                 continue;
             }
         };
         return match update {
-            Update::Entries(entries) => (view, entries),
-            Update::View(_) => (view, Vec::new()),
+            ViewUpdate::Entries(entries) => (view, entries),
+            ViewUpdate::View(_) => (view, Vec::new()),
         };
     }
 }
 
-/// What brings whoever has this epoch up to ours.
-pub(crate) fn update(cluster: &Cluster, have: Epoch) -> Update {
-    let passed = |epoch| {
-        let row = rows::passed(epoch);
-        let value = cluster.disk.get(Space::Meta, &row).ok().flatten()?;
+/// Returns the update that takes a node from epoch `known_epoch` to the local view.
+pub(crate) fn update(cluster: &Cluster, known_epoch: Epoch) -> ViewUpdate {
+    let entry_at = |epoch| {
+        let row = rows::history_entry(epoch);
+        let value = cluster.disk.get(Keyspace::Meta, &row).ok().flatten()?;
         postcard::from_bytes(&meta::open(&row, &value).ok()?).ok()
     };
-    Update::since(&cluster.view(), passed, have)
+    ViewUpdate::since(&cluster.view(), entry_at, known_epoch)
 }
 
-/// Waits until our view is at least of this epoch. False if time was over before.
-pub(crate) async fn reached(cluster: &Cluster, epoch: Epoch, deadline: Instant) -> bool {
+/// Waits until the local view has reached this epoch. Returns false if the deadline passes first.
+pub(crate) async fn wait_for_epoch(cluster: &Cluster, epoch: Epoch, deadline: Instant) -> bool {
     loop {
         let changed = cluster.catch_up.changed.notified();
         tokio::pin!(changed);
-        changed.as_mut().enable(); // before looking, or a change in between would be missed
+        changed.as_mut().enable(); // Register before checking, so that no change is missed.
         if cluster.view().epoch() >= epoch {
             return true;
         }

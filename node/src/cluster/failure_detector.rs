@@ -1,181 +1,192 @@
-//! The failure detector: which peers are up, judged from traffic and pings, never from Raft.
+//! The failure detector, which determines peer liveness from traffic and pings, never from Raft.
 //!
-//! A peer is **up** while it answers, **down** once a call has failed or nothing was heard for a while, and **unknown**
-//! until the first sign. What this says is a guess about the future and decides only whom to ask first and what to
-//! refuse early; whether a quorum was met is counted from answers alone.
+//! A peer is **up** while it responds, **down** after a failed call or a period without traffic,
+//! and **unknown** until the first contact. This is only a prediction, used to order requests and
+//! to reject some early. Quorums are counted from actual responses.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use atoll_ring::{Epoch, NodeId};
 use atoll_transport::CallError;
-use atoll_wire::{ErrorCode, Health, PeerStatus, Reply};
+use atoll_wire::{ErrorCode, PeerStatus, ReplicaHealth, Reply};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-/// What is known of the peers.
+/// The liveness and latency of each peer.
 pub(crate) struct FailureDetector {
-    peers: Mutex<BTreeMap<NodeId, Peer>>,
-    /// Somebody came up.
-    pub(crate) came_up: Notify,
-    /// There is news that everybody should hear.
-    pub(crate) news: Notify,
+    peers: Mutex<BTreeMap<NodeId, PeerLiveness>>,
+    /// Notified when a peer comes up.
+    pub(crate) peer_up: Notify,
+    /// Notified when all peers should be pinged immediately, to spread a change.
+    pub(crate) ping_now: Notify,
 }
 
-struct Peer {
-    state: State,
-    /// It has left a question unanswered for longer than anybody should wait; asked last until it is heard again.
-    silent: bool,
+struct PeerLiveness {
+    state: Liveness,
+    /// True if a response is overdue. The peer is contacted last until it responds again.
+    is_unresponsive: bool,
     round_trip_micros: u32,
-    /// That one was measured while a connection was made, which takes longer: the next takes its place.
+    /// True if the round trip included connection setup, so the next sample replaces it.
     was_connecting: bool,
-    /// When it last said that it had stored something.
-    stored: Option<Instant>,
+    /// The time of its last write acknowledgement.
+    last_write_ack: Option<Instant>,
 }
 
 #[derive(PartialEq, Eq)]
-enum State {
+enum Liveness {
     Unknown,
     Up,
     Down(String),
 }
 
-impl Peer {
+impl PeerLiveness {
     fn unknown() -> Self {
-        Peer {
-            state: State::Unknown,
-            silent: false,
+        PeerLiveness {
+            state: Liveness::Unknown,
+            is_unresponsive: false,
             round_trip_micros: 0,
             was_connecting: true,
-            stored: None,
+            last_write_ack: None,
         }
     }
 }
 
 impl FailureDetector {
-    pub(crate) fn of(peers: impl IntoIterator<Item = NodeId>) -> Self {
-        let peers = peers.into_iter().map(|node| (node, Peer::unknown())).collect();
-        FailureDetector { peers: Mutex::new(peers), came_up: Notify::new(), news: Notify::new() }
+    pub(crate) fn new(peers: impl IntoIterator<Item = NodeId>) -> Self {
+        let peers = peers.into_iter().map(|node| (node, PeerLiveness::unknown())).collect();
+        FailureDetector {
+            peers: Mutex::new(peers),
+            peer_up: Notify::new(),
+            ping_now: Notify::new(),
+        }
     }
 
-    /// These are the others from now on.
-    pub(crate) fn follow(&self, others: &[NodeId]) {
+    /// Sets the peers to track.
+    pub(crate) fn set_peers(&self, others: &[NodeId]) {
         let mut peers = self.peers.lock();
         peers.retain(|node, _| others.contains(node));
         for other in others {
-            peers.entry(*other).or_insert_with(Peer::unknown);
+            peers.entry(*other).or_insert_with(PeerLiveness::unknown);
         }
         drop(peers);
-        self.came_up.notify_waiters(); // whoever waits for one that is gone looks again
+        self.peer_up.notify_waiters(); // Wake callers that are waiting for a removed peer.
     }
 
-    /// Everybody hears from us at once.
-    pub(crate) fn tell_all(&self) {
-        self.news.notify_waiters();
+    /// Triggers an immediate ping to every peer.
+    pub(crate) fn request_pings(&self) {
+        self.ping_now.notify_waiters();
     }
 
-    /// Whether it is known to be unreachable.
+    /// Returns true if the node is known to be down.
     pub(crate) fn is_down(&self, node: NodeId) -> bool {
         let peers = self.peers.lock();
-        peers.get(&node).is_some_and(|peer| matches!(peer.state, State::Down(_)))
+        peers.get(&node).is_some_and(|peer| matches!(peer.state, Liveness::Down(_)))
     }
 
     /// Returns true if the node is down for a reason other than that it is starting.
     pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
         let peers = self.peers.lock();
-        peers.get(&node).is_some_and(|it| matches!(&it.state, State::Down(why) if why != STARTING))
+        peers
+            .get(&node)
+            .is_some_and(|peer| matches!(&peer.state, Liveness::Down(reason) if reason != STARTING))
     }
 
-    /// Whether it has answered lately.
+    /// Returns true if the node has responded recently.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         let peers = self.peers.lock();
-        peers.get(&node).is_some_and(|peer| peer.state == State::Up)
+        peers.get(&node).is_some_and(|peer| peer.state == Liveness::Up)
     }
 
-    /// It owes an answer for longer than anybody should wait.
-    pub(crate) fn silent(&self, node: NodeId) {
+    /// Records that a response from the node is overdue.
+    pub(crate) fn mark_unresponsive(&self, node: NodeId) {
         let mut peers = self.peers.lock();
         if let Some(peer) = peers.get_mut(&node) {
-            peer.silent = true;
+            peer.is_unresponsive = true;
         }
     }
 
-    /// It has stored what it was sent.
-    pub(crate) fn stored(&self, node: NodeId, now: Instant) {
+    /// Records that the node has acknowledged a write.
+    pub(crate) fn record_write_ack(&self, node: NodeId, now: Instant) {
         let mut peers = self.peers.lock();
         if let Some(peer) = peers.get_mut(&node) {
-            peer.stored = Some(now);
+            peer.last_write_ack = Some(now);
         }
     }
 
-    /// Whether it has stored anything since then. If so, what it still owes it most likely has not come to yet.
-    pub(crate) fn has_stored_since(&self, node: NodeId, since: Instant) -> bool {
+    /// Returns true if the node has acknowledged any write after `since`. If so, its outstanding
+    /// requests are probably only queued.
+    pub(crate) fn has_acked_since(&self, node: NodeId, since: Instant) -> bool {
         let peers = self.peers.lock();
-        peers.get(&node).and_then(|peer| peer.stored).is_some_and(|stored| stored > since)
+        peers.get(&node).and_then(|peer| peer.last_write_ack).is_some_and(|stored| stored > since)
     }
 
-    /// The order in which to ask: up before unknown or silent before down, then the nearest first.
+    /// Returns the sort key for contacting peers: up, then unknown or unresponsive, then down, with
+    /// ties broken by round-trip time.
     pub(crate) fn rank(&self, node: NodeId) -> (u8, u32) {
         let peers = self.peers.lock();
         peers.get(&node).map_or((0, 0), |peer| {
             let state = match peer.state {
-                State::Up if !peer.silent => 0,
-                State::Up | State::Unknown => 1,
-                State::Down(_) => 2,
+                Liveness::Up if !peer.is_unresponsive => 0,
+                Liveness::Up | Liveness::Unknown => 1,
+                Liveness::Down(_) => 2,
             };
             (state, peer.round_trip_micros)
         })
     }
 
-    /// How it is, and how long a ping takes.
-    pub(crate) fn health(&self, node: NodeId) -> (Health, u32) {
+    /// Returns the node's health and its ping round-trip time in microseconds.
+    pub(crate) fn health(&self, node: NodeId) -> (ReplicaHealth, u32) {
         let peers = self.peers.lock();
-        let Some(peer) = peers.get(&node) else { return (Health::Unknown, 0) };
+        let Some(peer) = peers.get(&node) else { return (ReplicaHealth::Unknown, 0) };
         let health = match &peer.state {
-            State::Down(why) => Health::Down(why.clone()),
-            State::Up | State::Unknown if peer.silent => Health::Silent,
-            State::Up => Health::Up,
-            State::Unknown => Health::Unknown,
+            Liveness::Down(reason) => ReplicaHealth::Down(reason.clone()),
+            Liveness::Up | Liveness::Unknown if peer.is_unresponsive => ReplicaHealth::Silent,
+            Liveness::Up => ReplicaHealth::Up,
+            Liveness::Unknown => ReplicaHealth::Unknown,
         };
         (health, peer.round_trip_micros)
     }
 
-    /// It answered.
-    pub(crate) fn heard(&self, node: NodeId, round_trip: Option<Duration>) {
+    /// Records a response from the node.
+    pub(crate) fn record_response(&self, node: NodeId, round_trip: Option<Duration>) {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&node) else { return };
-        peer.silent = false;
+        peer.is_unresponsive = false;
         if let Some(round_trip) = round_trip {
             let micros = u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX);
             peer.round_trip_micros = match peer.round_trip_micros {
                 _ if peer.was_connecting => micros,
                 smoothed => smoothed - smoothed / 8 + micros / 8,
             };
-            peer.was_connecting = peer.state != State::Up;
+            peer.was_connecting = peer.state != Liveness::Up;
         }
-        if peer.state != State::Up {
-            peer.state = State::Up;
+        if peer.state != Liveness::Up {
+            peer.state = Liveness::Up;
             drop(peers);
-            tracing::info!(peer = %node, "up");
-            self.came_up.notify_waiters();
+            tracing::info!(peer = %node, "peer is up");
+            self.peer_up.notify_waiters();
         }
     }
 
-    /// It did not answer.
-    pub(crate) fn failed(&self, node: NodeId, why: &str) {
+    /// Records a failed call to the node.
+    pub(crate) fn record_failure(&self, node: NodeId, reason: &str) {
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&node) else { return };
-        if !matches!(peer.state, State::Down(_)) {
-            tracing::info!(peer = %node, why, "down");
+        if !matches!(peer.state, Liveness::Down(_)) {
+            tracing::info!(peer = %node, reason, "peer is down");
         }
-        peer.state = State::Down(why.into());
+        peer.state = Liveness::Down(reason.into());
     }
 
-    /// A call ended: with an answer, or without a connection. Who is starting answers and serves nobody: it is down.
-    pub(crate) fn learn(&self, node: NodeId, result: &Result<(Epoch, Reply), CallError>) {
+    /// Records the result of a call. A node that is starting responds but serves no requests, so it
+    /// counts as down.
+    pub(crate) fn record_result(&self, node: NodeId, result: &Result<(Epoch, Reply), CallError>) {
         match result {
-            Ok((_, reply)) if is_rising(reply) => self.failed(node, STARTING),
-            Ok(_) => self.heard(node, None),
-            Err(CallError::Down(why) | CallError::Lost(why)) => self.failed(node, why),
+            Ok((_, reply)) if is_starting(reply) => self.record_failure(node, STARTING),
+            Ok(_) => self.record_response(node, None),
+            Err(CallError::Down(reason) | CallError::Lost(reason)) => {
+                self.record_failure(node, reason)
+            }
             Err(CallError::Overloaded | CallError::Unsendable(_)) => {}
         }
     }
@@ -186,23 +197,23 @@ impl FailureDetector {
             .iter()
             .map(|(node, peer)| PeerStatus {
                 node: node.0,
-                up: peer.state == State::Up,
+                up: peer.state == Liveness::Up,
                 round_trip_micros: peer.round_trip_micros,
                 hints: hints(*node),
                 reason: match &peer.state {
-                    State::Up => String::new(),
-                    State::Unknown => "not heard yet".into(),
-                    State::Down(why) => why.clone(),
+                    Liveness::Up => String::new(),
+                    Liveness::Unknown => "no contact yet".into(),
+                    Liveness::Down(reason) => reason.clone(),
                 },
             })
             .collect()
     }
 }
 
-/// Whether a node says that it does not serve yet.
-pub(crate) fn is_rising(reply: &Reply) -> bool {
-    matches!(reply, Reply::Failed(failure) if failure.code == ErrorCode::Rising)
+/// Returns true if the reply reports that the node is still starting.
+pub(crate) fn is_starting(reply: &Reply) -> bool {
+    matches!(reply, Reply::Failed(failure) if failure.code == ErrorCode::Starting)
 }
 
-/// Why such a node counts as down.
+/// The reason recorded for a node that is down because it is starting.
 pub(crate) const STARTING: &str = "starting";

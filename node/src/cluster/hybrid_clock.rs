@@ -1,17 +1,19 @@
-//! The hybrid logical clock that stamps `lww` values, and whether this node may use it.
+//! The hybrid logical clock that timestamps `lww` values, and the clock skew check.
 //!
-//! A stamp is wall time and a count (Kulkarni and others, "Logical physical clocks", 2014, section 3): it never goes back on
-//! a node, however its wall clock jumps, and `antientropy` puts it behind the stamp of the value that it replaces. It decides
-//! between concurrent writes in buckets whose owner asked for that, and nowhere else.
+//! A timestamp consists of wall time and a counter (Kulkarni et al., "Logical physical clocks",
+//! 2014, section 3). It never decreases on a node, even if the wall clock jumps, and `antientropy`
+//! advances it past the timestamp of the value that it replaces. It is used only to order
+//! concurrent writes in `lww` buckets.
 //!
-//! A node whose clock is far ahead would win against everybody for as long as it is ahead. So each node compares its wall
-//! clock with the others' (a pong brings theirs) and with its own clock that never jumps. If it is further off than a bound
-//! from the middle of all, its own counted, it takes no `lww` writes and says so in its status. Of two nodes nobody can say
-//! which is off; both go on.
+//! A node whose clock is far ahead would win every conflict. Each node therefore compares its wall
+//! clock with those of its peers, received in pongs, and with its own monotonic clock. If it
+//! differs from the median of all clocks, including its own, by more than a bound, the node rejects
+//! `lww` writes and reports this in its status. With two nodes, neither can be identified as wrong,
+//! so both continue.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use atoll_antientropy::Hybrid;
+use atoll_antientropy::HybridTimestamp;
 use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, Failure};
 use parking_lot::Mutex;
@@ -22,19 +24,19 @@ use crate::clock::Clock;
 /// The hybrid clock of a node.
 pub(crate) struct HybridClock {
     bound: Duration,
-    seen: Mutex<Seen>,
+    state: Mutex<HybridClockState>,
 }
 
 #[derive(Default)]
-struct Seen {
-    /// The last stamp that was given.
-    last: Hybrid,
-    /// By how many milliseconds our wall clock was ahead of each other node's, and when we compared.
-    compared: BTreeMap<NodeId, Compared>,
+struct HybridClockState {
+    /// The last timestamp issued.
+    last: HybridTimestamp,
+    /// The latest offset of the local wall clock from each peer's, and when it was measured.
+    samples: BTreeMap<NodeId, ClockSample>,
 }
 
 #[derive(Clone, Copy)]
-struct Compared {
+struct ClockSample {
     ahead_ms: i64,
     at: Instant,
     wall_ms: u64,
@@ -42,98 +44,104 @@ struct Compared {
 
 impl HybridClock {
     pub(crate) fn new(bound: Duration) -> Self {
-        HybridClock { bound, seen: Mutex::default() }
+        HybridClock { bound, state: Mutex::default() }
     }
 
-    /// The next stamp, behind every one that was given here.
-    pub(crate) fn stamp(&self, wall_ms: u64) -> Hybrid {
-        let mut seen = self.seen.lock();
-        seen.last = Hybrid::next_after(seen.last, wall_ms);
-        seen.last
+    /// Returns a timestamp greater than all earlier ones from this node.
+    pub(crate) fn stamp(&self, wall_ms: u64) -> HybridTimestamp {
+        let mut state = self.state.lock();
+        state.last = HybridTimestamp::next_after(state.last, wall_ms);
+        state.last
     }
 
-    /// Another node's wall clock showed this at some time within the last round trip. When, nobody knows: a question that waits for a
-    /// broken link is answered at once when it arrives. So the two are no further apart than they must be.
-    pub(crate) fn compare(
+    /// Records a peer's wall clock reading, taken at an unknown time during the last round trip.
+    /// The round trip may be asymmetric, for example if the request waited for a broken link, so
+    /// the smallest offset consistent with the reading is assumed.
+    pub(crate) fn record_sample(
         &self,
         peer: NodeId,
-        their_wall_ms: u64,
+        peer_wall_ms: u64,
         round_trip: Duration,
         clock: &dyn Clock,
     ) {
         let (at, wall_ms) = (clock.now(), clock.wall_ms());
-        let most = difference(wall_ms, their_wall_ms);
+        let most = difference(wall_ms, peer_wall_ms);
         let least = most.saturating_sub(i64::try_from(round_trip.as_millis()).unwrap_or(i64::MAX));
         let ahead_ms = 0.clamp(least, most);
-        let mut seen = self.seen.lock();
-        seen.compared.insert(peer, Compared { ahead_ms, at, wall_ms });
+        let mut state = self.state.lock();
+        state.samples.insert(peer, ClockSample { ahead_ms, at, wall_ms });
     }
 
-    /// These are the others from now on.
-    pub(crate) fn follow(&self, others: &[NodeId]) {
-        let mut seen = self.seen.lock();
-        seen.compared.retain(|peer, _| others.contains(peer));
+    /// Discards the samples of nodes that are no longer peers.
+    pub(crate) fn set_peers(&self, others: &[NodeId]) {
+        let mut state = self.state.lock();
+        state.samples.retain(|peer, _| others.contains(peer));
     }
 
-    /// By how many milliseconds our wall clock is ahead of the middle of all clocks, ours counted. What it has jumped by since
-    /// we compared is seen at once, because the other clock does not jump.
+    /// Returns the offset of the local wall clock from the median of all clocks, including its own,
+    /// in milliseconds. A local jump since the last sample is detected immediately against the
+    /// monotonic clock.
     pub(crate) fn ahead_ms(&self, clock: &dyn Clock) -> i64 {
         let ahead = self.ahead_of_each_ms(clock);
         let middle = ahead.len() / 2;
         match ahead.len() % 2 {
             1 => ahead[middle],
-            // of the two in the middle the one that accuses nobody
+            // Of the two middle values, take the one closer to zero.
             _ => std::cmp::min_by_key(ahead[middle - 1], ahead[middle], |ms| ms.unsigned_abs()),
         }
     }
 
-    /// A time that is past by twice the bound on the clocks of more than half of the members, of which there are `others` beside this
-    /// node; none if too few were heard. One clock that is wrong, even our own, cannot move it into the future.
-    pub(crate) fn past_for_most_ms(&self, clock: &dyn Clock, others: usize) -> Option<u64> {
+    /// Returns a time that is at least twice the skew bound in the past on a majority of the
+    /// members' clocks. `others` is the number of other members. Returns `None` if there are too
+    /// few samples. One wrong clock, even the local one, cannot move the result into the future.
+    pub(crate) fn majority_past_ms(&self, clock: &dyn Clock, others: usize) -> Option<u64> {
         let ahead = *self.ahead_of_each_ms(clock).get(others.div_ceil(2))?;
         let margin = u64::try_from(2 * self.bound.as_millis()).ok()?;
         clock.wall_ms().checked_add_signed(ahead.checked_neg()?)?.checked_sub(margin)
     }
 
-    /// By how much our wall clock is ahead of each one that was heard, and of itself, in ascending order.
+    /// Returns the offsets of the local wall clock from each sampled clock and from itself, in
+    /// ascending order.
     fn ahead_of_each_ms(&self, clock: &dyn Clock) -> Vec<i64> {
         let (now, wall_ms) = (clock.now(), clock.wall_ms());
-        let seen = self.seen.lock();
+        let state = self.state.lock();
         let mut ahead = vec![0];
-        for compared in seen.compared.values() {
-            let passed = now.saturating_duration_since(compared.at).as_millis();
-            let passed = i64::try_from(passed).unwrap_or(i64::MAX);
-            let jumped = difference(wall_ms, compared.wall_ms).saturating_sub(passed);
-            ahead.push(compared.ahead_ms.saturating_add(jumped));
+        for sample in state.samples.values() {
+            let elapsed = now.saturating_duration_since(sample.at).as_millis();
+            let elapsed = i64::try_from(elapsed).unwrap_or(i64::MAX);
+            let jumped = difference(wall_ms, sample.wall_ms).saturating_sub(elapsed);
+            ahead.push(sample.ahead_ms.saturating_add(jumped));
         }
         ahead.sort_unstable();
         ahead
     }
 
-    /// Why this node may stamp nothing; empty = it may.
-    pub(crate) fn why_not(&self, clock: &dyn Clock) -> String {
+    /// Returns the reason why this node must not issue timestamps; empty if it may.
+    pub(crate) fn skew_problem(&self, clock: &dyn Clock) -> String {
         let ahead = self.ahead_ms(clock);
         if u128::from(ahead.unsigned_abs()) <= self.bound.as_millis() {
             return String::new();
         }
-        let way = if ahead > 0 { "ahead of" } else { "behind" };
+        let direction = if ahead > 0 { "ahead of" } else { "behind" };
         format!(
-            "its clock is {} ms {way} the others', at most {} ms are allowed (clock_bound_ms)",
+            "its clock is {} ms {direction} the other nodes' clocks, and the limit is {} ms \
+                 (clock_bound_ms)",
             ahead.unsigned_abs(),
             self.bound.as_millis()
         )
     }
 
-    /// Whether this node may stamp a value.
+    /// Checks that this node may timestamp a value.
     pub(crate) fn check(&self, me: NodeId, clock: &dyn Clock) -> Result<(), Failure> {
-        let why_not = self.why_not(clock);
-        if why_not.is_empty() {
+        let skew_problem = self.skew_problem(clock);
+        if skew_problem.is_empty() {
             return Ok(());
         }
         let detail = format!(
-            "{me} takes no writes that go by time: {why_not}; set its clock, or ask another node"
+            "{me} rejects timestamp-based writes: {skew_problem}; correct its clock or use \
+                 another node"
         );
-        Err(Failure::refused(ErrorCode::ClockOff, detail))
+        Err(Failure::refused(ErrorCode::ClockSkew, detail))
     }
 }
 
@@ -148,69 +156,78 @@ mod tests {
 
     const BOUND: Duration = Duration::from_millis(500);
 
-    /// Whose clock is off is told by the middle of all: one that is off does not make the others refuse, and of two nobody
-    /// can say.
+    /// One skewed clock does not make the other nodes reject writes. With two nodes, neither does.
     #[tokio::test(start_paused = true)]
-    async fn the_middle_tells_whose_clock_is_off() {
+    async fn skew_is_measured_against_median_clock() {
         let check = |others_ahead_of_us: &[i64], refuses: bool| {
             let clock = SimulatedClock::starting_at(1_000_000);
             let hybrid = HybridClock::new(BOUND);
             for (index, ms) in others_ahead_of_us.iter().enumerate() {
-                let theirs = 1_000_000_u64.saturating_add_signed(*ms);
-                hybrid.compare(NodeId(index as u32 + 2), theirs, Duration::ZERO, &clock);
+                let peer_wall_ms = 1_000_000_u64.saturating_add_signed(*ms);
+                hybrid.record_sample(
+                    NodeId(index as u32 + 2),
+                    peer_wall_ms,
+                    Duration::ZERO,
+                    &clock,
+                );
             }
             let refused = hybrid.check(NodeId(1), &clock).is_err();
             assert_eq!(refused, refuses, "{others_ahead_of_us:?}");
         };
         check(&[], false);
-        check(&[3_600_000], false); // one of us is off, and nobody knows who
+        check(&[3_600_000], false); // With two nodes, the wrong clock cannot be identified.
         check(&[3_600_000, 3_600_001], true);
         check(&[3_600_000, 1], false);
         check(&[-501, -700], true);
-        check(&[-500, -700], false); // at the bound
+        check(&[-500, -700], false); // At the bound.
         check(&[600, 600, 0, 0], false);
         check(&[600, 600, 600, 0], true);
     }
 
-    /// Behind a link that was just healed a ping had waited for over a second, and nodes with one clock refused writes because theirs
-    /// was off by half of that. A clock that is off by more than the whole round trip is still found out.
+    /// Regression test: after a link was healed, a ping had waited for over a second, and nodes
+    /// with identical clocks rejected writes because of an apparent skew of half that time. A skew
+    /// larger than the round trip is still detected.
     #[tokio::test(start_paused = true)]
-    async fn a_slow_question_accuses_no_clock() {
+    async fn slow_ping_is_not_mistaken_for_clock_skew() {
         let clock = SimulatedClock::starting_at(1_000_000);
         let hybrid = HybridClock::new(BOUND);
-        for (theirs, refuses) in
+        for (peer_wall_ms, refuses) in
             [(1_000_000, false), (998_800, false), (998_200, true), (1_000_600, true)]
         {
             for peer in [2, 3] {
-                hybrid.compare(NodeId(peer), theirs, Duration::from_millis(1200), &clock);
+                hybrid.record_sample(
+                    NodeId(peer),
+                    peer_wall_ms,
+                    Duration::from_millis(1200),
+                    &clock,
+                );
             }
-            assert_eq!(hybrid.check(NodeId(1), &clock).is_err(), refuses, "{theirs}");
+            assert_eq!(hybrid.check(NodeId(1), &clock).is_err(), refuses, "{peer_wall_ms}");
         }
     }
 
-    /// A jump is seen before anybody is asked again, and when the clock is set right it is over.
+    /// No new sample is needed to detect the jump or its correction.
     #[tokio::test(start_paused = true)]
-    async fn a_jump_is_seen_at_once() {
+    async fn local_clock_jump_is_detected_immediately() {
         let clock = SimulatedClock::starting_at(1_000_000);
         let hybrid = HybridClock::new(BOUND);
         for peer in [2, 3] {
-            hybrid.compare(NodeId(peer), 1_000_000, Duration::ZERO, &clock);
+            hybrid.record_sample(NodeId(peer), 1_000_000, Duration::ZERO, &clock);
         }
         assert!(hybrid.check(NodeId(1), &clock).is_ok());
         clock.jump(3_600_000);
         let failure = hybrid.check(NodeId(1), &clock).expect_err("an hour ahead");
-        assert_eq!(failure.code, ErrorCode::ClockOff);
+        assert_eq!(failure.code, ErrorCode::ClockSkew);
         assert!(failure.detail.contains("3600000 ms ahead"), "{}", failure.detail);
         clock.jump(-3_600_000);
         assert!(hybrid.check(NodeId(1), &clock).is_ok());
     }
 
-    /// Stamps rise, however the wall clock jumps.
     #[test]
-    fn stamps_never_go_back() {
+    fn timestamps_increase_despite_clock_jumps() {
         let hybrid = HybridClock::new(BOUND);
         let stamps = [1000, 1000, 999, 5, 1001, 1001].map(|wall_ms| hybrid.stamp(wall_ms));
-        assert!(stamps.windows(2).all(|two| two[0] < two[1]), "{stamps:?}");
+        assert!(stamps.windows(2).all(|pair| pair[0] < pair[1]), "{stamps:?}");
         assert_eq!(stamps[0].ms(), 1000);
         assert_eq!(stamps[4].ms(), 1001);
     }

@@ -1,13 +1,14 @@
-//! Keeps a vote that a replica cast before a restart out of a quorum that completes after it.
+//! Prevents a vote that a replica cast before a restart from counting in a quorum that completes
+//! after the restart.
 //!
 //! A replica may acknowledge a write, lose it in a rollback, and synchronize with peers that have
 //! not received the write yet. A coordinator that then adds a peer's acknowledgement to the old one
 //! would count a copy that no longer exists.
 //!
-//! Each node therefore has a *fence token*, which changes when it starts and when a peer announces a
-//! start. Every vote carries its sender's token. A coordinator repeats a round during which it saw
-//! any new token. A round that stands began after all of its voters' tokens were created, so it
-//! contains no vote from a process whose successor had already contacted one of those voters.
+//! Each node therefore has a *fence token*, which changes when it starts and when a peer announces
+//! a start. Every vote carries its sender's token. A coordinator repeats a round during which it
+//! saw any new token. An accepted round thus began after all of its voters' tokens were created, so
+//! it contains no vote from a process whose successor had already contacted one of those voters.
 //!
 //! This replaces the crash vectors of Michael et al. ("Recovering Shared Objects Without Stable
 //! Storage", DISC 2017). It needs no stored state and no order among starts.

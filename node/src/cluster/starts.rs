@@ -13,37 +13,37 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_wire::Start;
+use atoll_wire::NodeStart;
 use parking_lot::Mutex;
 
-use crate::storage::{Space, StoreError, commit::Disk, meta, rows};
+use crate::storage::{Keyspace, StoreError, commit::CommitQueue, meta, rows};
 
 /// The starts that this node and its peers have announced to each other.
-pub(crate) struct Starts {
-    disk: Arc<Disk>,
-    latest: Mutex<BTreeMap<NodeId, Start>>,
+pub(crate) struct PeerStarts {
+    disk: Arc<CommitQueue>,
+    latest: Mutex<BTreeMap<NodeId, NodeStart>>,
     acknowledged: Mutex<BTreeSet<NodeId>>,
 }
 
-impl Starts {
+impl PeerStarts {
     /// Loads the stored starts. A corrupt row is skipped: the peer's next ping replaces it.
-    pub(crate) fn open(disk: Arc<Disk>) -> Result<Self, StoreError> {
+    pub(crate) fn open(disk: Arc<CommitQueue>) -> Result<Self, StoreError> {
         let decode = |(row, value): (bytes::Bytes, _)| {
             let [number, id] = meta::open_numbers(&row, &value).ok()?;
-            Some((rows::node_of_peer(&row)?, Start { number, id }))
+            Some((rows::node_of_peer(&row)?, NodeStart { number, id }))
         };
-        let stored = disk.scan(Space::Meta, rows::PEER, None, usize::MAX)?;
+        let stored = disk.scan(Keyspace::Meta, rows::PEER, None, usize::MAX)?;
         let latest = Mutex::new(stored.into_iter().filter_map(decode).collect());
-        Ok(Starts { disk, latest, acknowledged: Mutex::default() })
+        Ok(PeerStarts { disk, latest, acknowledged: Mutex::default() })
     }
 
     /// Records a peer's start if its number is the highest so far. Returns the previous entry.
-    pub(crate) fn record(&self, peer: NodeId, start: Start) -> Start {
+    pub(crate) fn record(&self, peer: NodeId, start: NodeStart) -> NodeStart {
         let mut latest = self.latest.lock();
         let previous = latest.get(&peer).copied().unwrap_or_default();
         if start.number > previous.number {
             latest.insert(peer, start);
-            self.disk.along(meta::write_numbers(rows::peer(peer), &[start.number, start.id]));
+            self.disk.piggyback(meta::write_numbers(rows::peer(peer), &[start.number, start.id]));
         }
         previous
     }

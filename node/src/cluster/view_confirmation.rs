@@ -1,12 +1,16 @@
-//! Whether a node that has lost memory knows again every view that it ever spoke of.
+//! View confirmation: checks that a node that lost data has relearned every view it once
+//! acknowledged.
 //!
-//! Whoever has said that it knows a view refuses for ever what was planned before it ([`crate::replica::fence`]); a partition
-//! leaves its owner on the strength of that word. A node whose disk was exchanged or set back begins with an older view and has
-//! forgotten its word: what it acknowledged as an owner, the owners of today would never see. So its acknowledgements count as
-//! those of a fallback until it has caught up with so many members that one of them must know the view.
+//! A node that has acknowledged a view permanently rejects requests planned under older views
+//! ([`crate::replica::fence`]), and partitions move away from an owner based on that
+//! acknowledgement. A node whose disk was replaced or rolled back starts with an older view and no
+//! longer enforces this, so the current owners would never see the writes that it accepts as an
+//! owner. Its acknowledgements therefore count as those of a fallback until it has caught up with
+//! enough members that at least one of them must know the latest view.
 //!
-//! A view is agreed on by a majority of the voters, and this node may have been one of them. So it has heard enough when those
-//! voters that it has not heard are too few to have been the rest of a majority; or when nobody is left to be heard.
+//! A view is committed by a majority of the voters, which may have included this node. The view is
+//! confirmed once the voters not yet contacted are too few to have formed the rest of a majority,
+//! or once all members have been contacted.
 
 use std::{
     collections::BTreeMap,
@@ -17,70 +21,80 @@ use atoll_ring::{Epoch, MemberState, NodeId, View};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::storage::{Space, StoreError, Write, commit::Disk, meta, rows};
+use crate::storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows};
 
-/// Whom this node has heard since it started, and whether it needs them.
+/// Tracks the epochs that peers have reported since startup, and whether the view needs confirming.
 pub(crate) struct ViewConfirmation {
-    /// The newest epoch that each has spoken of.
-    heard: Mutex<BTreeMap<NodeId, Epoch>>,
-    /// It has lost memory, now or before an earlier start, and had not heard enough since.
-    has_forgotten: AtomicBool,
-    /// Enough were heard once. What was promised before the start does not grow, so this stays.
+    /// The highest epoch reported by each peer.
+    peer_epochs: Mutex<BTreeMap<NodeId, Epoch>>,
+    /// True if the node lost data, in this run or an earlier one, and had not confirmed its view
+    /// since.
+    has_lost_data: AtomicBool,
+    /// True once enough peers have confirmed the view. Never reset, because the set of views
+    /// acknowledged before startup cannot grow.
     is_confirmed: AtomicBool,
 }
 
 impl ViewConfirmation {
-    pub(crate) fn open(disk: &Disk) -> Result<Self, StoreError> {
-        let has_forgotten = disk.get(Space::Meta, &Bytes::from_static(rows::OUTDATED))?.is_some();
+    pub(crate) fn open(disk: &CommitQueue) -> Result<Self, StoreError> {
+        let has_lost_data =
+            disk.get(Keyspace::Meta, &Bytes::from_static(rows::OUTDATED))?.is_some();
         Ok(ViewConfirmation {
-            heard: Mutex::default(),
-            has_forgotten: AtomicBool::new(has_forgotten),
+            peer_epochs: Mutex::default(),
+            has_lost_data: AtomicBool::new(has_lost_data),
             is_confirmed: AtomicBool::new(false),
         })
     }
 
-    /// Memory is lost. What to write into the commit that says so.
-    pub(crate) fn forget(&self) -> Option<Write> {
-        self.has_forgotten.store(true, Ordering::Relaxed);
+    /// Records a data loss. Returns the write, if any, to include in the commit that persists it.
+    pub(crate) fn record_data_loss(&self) -> Option<RowWrite> {
+        self.has_lost_data.store(true, Ordering::Relaxed);
         let is_needed = !self.is_confirmed.load(Ordering::Relaxed);
         is_needed.then(|| meta::write(Bytes::from_static(rows::OUTDATED), &[]))
     }
 
-    /// Whether the view may be older than one that was forgotten.
-    pub(crate) fn is_forgetful(&self) -> bool {
-        self.has_forgotten.load(Ordering::Relaxed) && !self.is_confirmed()
+    /// Returns true if the current view may be older than one that was lost with the data.
+    pub(crate) fn may_be_stale(&self) -> bool {
+        self.has_lost_data.load(Ordering::Relaxed) && !self.is_confirmed()
     }
 
-    /// Whether enough have been heard.
+    /// Returns true if enough peers have confirmed the view.
     pub(crate) fn is_confirmed(&self) -> bool {
         self.is_confirmed.load(Ordering::Relaxed)
     }
 
-    /// A peer has spoken of this epoch.
-    pub(crate) fn heard(&self, peer: NodeId, epoch: Epoch) {
+    /// Records an epoch reported by a peer.
+    pub(crate) fn observe_epoch(&self, peer: NodeId, epoch: Epoch) {
         if !self.is_confirmed() {
-            let mut heard = self.heard.lock();
-            let newest = heard.entry(peer).or_insert(epoch);
+            let mut peer_epochs = self.peer_epochs.lock();
+            let newest = peer_epochs.entry(peer).or_insert(epoch);
             *newest = epoch.max(*newest);
         }
     }
 
-    /// Looks whether enough have been heard by now, and this view of ours is as new as theirs. What to write then, sooner or
-    /// later.
-    pub(crate) fn confirm(&self, me: NodeId, view: &View) -> Option<Write> {
-        if self.is_confirmed() || !is_enough(me, view, &self.heard.lock()) {
+    /// Marks the view as confirmed if enough peers have reported an epoch no newer than `view`.
+    /// Returns the write, if any, that persists this. The write is not urgent.
+    pub(crate) fn confirm(&self, local_id: NodeId, view: &View) -> Option<RowWrite> {
+        if self.is_confirmed()
+            || !has_enough_confirmations(local_id, view, &self.peer_epochs.lock())
+        {
             return None;
         }
         self.is_confirmed.store(true, Ordering::Relaxed);
         let row = Bytes::from_static(rows::OUTDATED);
-        let was_needed = self.has_forgotten.load(Ordering::Relaxed);
-        was_needed.then_some(Write { space: Space::Meta, row, value: None })
+        let was_needed = self.has_lost_data.load(Ordering::Relaxed);
+        was_needed.then_some(RowWrite { space: Keyspace::Meta, row, value: None })
     }
 }
 
-fn is_enough(me: NodeId, view: &View, heard: &BTreeMap<NodeId, Epoch>) -> bool {
+fn has_enough_confirmations(
+    local_id: NodeId,
+    view: &View,
+    peer_epochs: &BTreeMap<NodeId, Epoch>,
+) -> bool {
     let is_missing = |node: &NodeId| {
-        *node != me && heard.get(node).is_none_or(|spoken_of| *spoken_of > view.epoch())
+        *node != local_id
+            && peer_epochs.get(node).is_none_or(|peer_epoch| *peer_epoch > view.epoch())
     };
     let may_return = view.members().iter().filter(|member| member.state != MemberState::Dead);
     if !may_return.map(|member| member.id).any(|node| is_missing(&node)) {
@@ -88,7 +102,7 @@ fn is_enough(me: NodeId, view: &View, heard: &BTreeMap<NodeId, Epoch>) -> bool {
     }
     let voters = view.voters();
     let majority = voters.len() / 2 + 1;
-    let rest_of_majority = majority - usize::from(voters.contains(&me));
+    let rest_of_majority = majority - usize::from(voters.contains(&local_id));
     voters.iter().filter(|voter| is_missing(voter)).count() < rest_of_majority
 }
 
@@ -102,44 +116,57 @@ mod tests {
         let member = |id: u32| Member {
             id: NodeId(id),
             incarnation: 0,
-            address: ([127, 0, 0, 1], u16::try_from(id).expect("small")).into(),
+            address: ([127, 0, 0, 1], u16::try_from(id).expect("member ID fits in a port number"))
+                .into(),
             zone: "z".into(),
             weight: 1,
             state: MemberState::Active,
         };
         let partitions = Partitions::new(8).expect("a power of two");
         let members = (1..=members).map(member).collect();
-        View::create(ClusterId([7; 16]), partitions, 1, members).expect("good").0
+        View::create(ClusterId([7; 16]), partitions, 1, members).expect("valid view").0
     }
 
-    /// Whom a node must have heard: each row is a cluster, who asks, and the fewest that are enough.
+    /// Each case is: cluster size, local node, a minimal sufficient set of peers, an insufficient
+    /// set.
     #[test]
-    fn one_of_those_who_were_heard_must_know_the_view() {
+    fn confirmation_requires_a_peer_from_every_possible_majority() {
         let cases: [(u32, u32, &[u32], &[u32]); 6] = [
             (1, 1, &[], &[]),
-            (2, 1, &[2], &[]),           // the only voter has forgotten
-            (2, 2, &[1], &[]),           // the only voter knows
-            (3, 1, &[2, 3], &[2]),       // it may have agreed together with n3 alone
-            (4, 4, &[1, 2], &[1]),       // no voter: two of three must have agreed
-            (7, 1, &[2, 3, 4], &[2, 3]), // of five voters two others may have agreed with it
+            (2, 1, &[2], &[]),     // the only voter lost its data
+            (2, 2, &[1], &[]),     // the only voter has the view
+            (3, 1, &[2, 3], &[2]), // it may have formed a majority with n3 alone
+            (4, 4, &[1, 2], &[1]), // not a voter: two of the three voters committed the view
+            // with five voters, any two others may have completed a majority
+            (7, 1, &[2, 3, 4], &[2, 3]),
         ];
-        for (members, me, enough, too_few) in cases {
+        for (members, local_id, enough, too_few) in cases {
             let view = view(members);
-            let is_enough = |heard: &[u32]| {
-                let heard = heard.iter().map(|peer| (NodeId(*peer), view.epoch())).collect();
-                is_enough(NodeId(me), &view, &heard)
+            let has_enough_confirmations = |peer_epochs: &[u32]| {
+                let peer_epochs =
+                    peer_epochs.iter().map(|peer| (NodeId(*peer), view.epoch())).collect();
+                has_enough_confirmations(NodeId(local_id), &view, &peer_epochs)
             };
-            assert!(is_enough(enough), "n{me} of {members} has heard {enough:?}");
-            assert_eq!(is_enough(too_few), enough == too_few, "n{me} of {members}: {too_few:?}");
+            assert!(
+                has_enough_confirmations(enough),
+                "n{local_id} of {members} should be confirmed by {enough:?}"
+            );
+            assert_eq!(
+                has_enough_confirmations(too_few),
+                enough == too_few,
+                "n{local_id} of {members}: {too_few:?}"
+            );
         }
     }
 
-    /// A peer that is ahead confirms nothing until this node has what it speaks of.
+    /// A peer with a newer epoch does not count until this node has caught up with that epoch.
     #[test]
-    fn who_is_ahead_must_be_caught_up_with() {
+    fn peer_with_newer_epoch_does_not_confirm_the_view() {
         let view = view(2);
-        let is_enough = |epoch| is_enough(NodeId(2), &view, &BTreeMap::from([(NodeId(1), epoch)]));
-        assert!(!is_enough(Epoch(view.epoch().0 + 1)));
-        assert!(is_enough(view.epoch()));
+        let has_enough_confirmations = |epoch| {
+            has_enough_confirmations(NodeId(2), &view, &BTreeMap::from([(NodeId(1), epoch)]))
+        };
+        assert!(!has_enough_confirmations(Epoch(view.epoch().0 + 1)));
+        assert!(has_enough_confirmations(view.epoch()));
     }
 }

@@ -1,82 +1,90 @@
-//! `explain`: what would happen to a request, from the view, from who is up and from measured latencies. Nothing is sent.
+//! `explain`: predicts how a request would be routed from the view, peer liveness and measured
+//! latencies, without sending anything.
 
-use atoll_ring::{NodeId, Owners};
-use atoll_wire::{Explain, Explained, Failure, Health, Replica, Reply};
+use atoll_ring::{NodeId, PartitionOwners};
+use atoll_wire::{ExplainReply, ExplainRequest, Failure, ReplicaHealth, ReplicaInfo, Reply};
 
 use crate::{
     coordinate::{Coordinator, fallbacks::Fallbacks, quorum},
-    replica::place::Place,
-    request::{Due, failed, peer_latency::Leg},
+    replica::route::KeyRoute,
+    request::{RequestContext, failed, peer_latency::Hop},
 };
 
-/// What this node knows of a key's place.
+/// Describes the placement of a key as seen by this node.
 ///
-/// `is_in_doubt` returns true for a peer that has reported possible data loss.
+/// `is_recovering` returns true for a peer that has reported possible data loss.
 pub(crate) fn explain(
     coordinator: &Coordinator,
-    asked: &Explain,
-    due: Due,
-    is_in_doubt: impl Fn(NodeId) -> bool,
+    request: &ExplainRequest,
+    ctx: RequestContext,
+    is_recovering: impl Fn(NodeId) -> bool,
 ) -> Reply {
-    match explained(coordinator, asked, due, is_in_doubt) {
+    match build_explanation(coordinator, request, ctx, is_recovering) {
         Ok(explained) => Reply::Explained(Box::new(explained)),
         Err(failure) => failed(failure),
     }
 }
 
-fn explained(
+fn build_explanation(
     coordinator: &Coordinator,
-    asked: &Explain,
-    due: Due,
-    is_in_doubt: impl Fn(NodeId) -> bool,
-) -> Result<Explained, Failure> {
-    let place = Place::of(&coordinator.replica, due.bucket, asked.key.clone())?;
-    let quorum = quorum(&asked.quorum, &place)?;
-    let owners = place.owners(quorum.n());
-    let fallbacks = Fallbacks::of(&place).all();
+    request: &ExplainRequest,
+    ctx: RequestContext,
+    is_recovering: impl Fn(NodeId) -> bool,
+) -> Result<ExplainReply, Failure> {
+    let route = KeyRoute::new(&coordinator.replica, ctx.bucket, request.key.clone())?;
+    let quorum = quorum(&request.quorum, &route)?;
+    let owners = route.owners(quorum.n());
+    let fallbacks = Fallbacks::for_route(&route).all();
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<u32>>();
     let (old, joining) = match owners {
-        Owners::One(set) => (ids(set), None),
-        Owners::Joint { old, new } => (ids(old), Some(ids(new))),
+        PartitionOwners::One(set) => (ids(set), None),
+        PartitionOwners::Joint { old, new } => (ids(old), Some(ids(new))),
     };
     let all = owners.all().into_iter().chain(fallbacks.iter().copied());
-    Ok(Explained {
+    Ok(ExplainReply {
         node: coordinator.cluster.id.0,
-        token: place.token().0,
-        partition: place.partition.0,
-        changed_in: place.view.last_changed(place.partition).0,
+        token: route.token().0,
+        partition: route.partition.0,
+        changed_in: route.view.last_changed(route.partition).0,
         quorum,
-        bucket_n: place.bucket_n(),
+        bucket_n: route.bucket_n(),
         owners: old,
         joining,
-        places: all.map(|replica| of(coordinator, &place, replica, is_in_doubt(replica))).collect(),
+        replicas: all
+            .map(|replica| describe_replica(coordinator, &route, replica, is_recovering(replica)))
+            .collect(),
         fallbacks: ids(&fallbacks),
     })
 }
 
-/// One of the nodes, as it is seen from here.
-fn of(coordinator: &Coordinator, place: &Place, replica: NodeId, in_doubt: bool) -> Replica {
-    let measured = |leg| coordinator.peer_latencies.of(replica, leg);
-    let member = place.view.member(replica);
+/// Returns the health and latencies of one replica as seen by this node.
+fn describe_replica(
+    coordinator: &Coordinator,
+    route: &KeyRoute,
+    replica: NodeId,
+    is_recovering: bool,
+) -> ReplicaInfo {
+    let measured = |hop| coordinator.peer_latencies.get(replica, hop);
+    let member = route.view.member(replica);
     let (health, round_trip_micros) = match replica == coordinator.cluster.id {
-        true if coordinator.replica.doubt.covers(&place.row)
-            || coordinator.replica.quarantine.covers(&place.row) =>
+        true if coordinator.replica.unverified.covers(&route.row)
+            || coordinator.replica.quarantine.covers(&route.row) =>
         {
-            (Health::InDoubt, 0)
+            (ReplicaHealth::Recovering, 0)
         }
-        true => (Health::Up, 0),
+        true => (ReplicaHealth::Up, 0),
         false => match coordinator.cluster.failure_detector.health(replica) {
-            (Health::Up, time) if in_doubt => (Health::InDoubt, time),
-            seen => seen,
+            (ReplicaHealth::Up, time) if is_recovering => (ReplicaHealth::Recovering, time),
+            observed => observed,
         },
     };
-    Replica {
+    ReplicaInfo {
         node: replica.0,
         zone: member.map(|member| member.zone.clone()).unwrap_or_default(),
         health,
         round_trip_micros,
-        fetch: measured(Leg::Fetch),
-        written: measured(Leg::Written),
-        durable: measured(Leg::Durable),
+        fetch: measured(Hop::Fetch),
+        written: measured(Hop::Written),
+        durable: measured(Hop::Durable),
     }
 }

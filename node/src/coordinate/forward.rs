@@ -1,119 +1,129 @@
-//! Request forwarding: a write for a node that does not own the key, or whose record of it is damaged, goes to another node.
+//! Forwards a write to another coordinator if this node does not own the key or its record is
+//! corrupt.
 //!
-//! An owner, if one can be reached. Otherwise, if the request is sloppy, the first fallback that can be: writes then meet
-//! at one node, and reads look there first. That may be this node itself.
+//! The write goes to a reachable owner. If there is none and the quorum is sloppy, it goes to the
+//! first reachable fallback, which may be this node. Writes to a key then arrive at the same node,
+//! which reads also query first.
 
 use atoll_ring::NodeId;
-use atoll_wire::{Deed, Effect, ErrorCode, Failure, Lane, Reply, Request, Write};
-
-use super::{fallbacks::Fallbacks, write::Planned};
-use crate::{
-    replica::{self, LocalReplica, fence, place::Place},
-    request::{Due, HOP_LIMIT},
+use atoll_wire::{
+    Channel, ErrorCode, Failure, Reply, Request, TraceEvent, WriteEffect, WriteRequest,
 };
 
-/// How often a request may be handed from node to node. Once is usual; more only while views differ, or when owners
-/// cannot be reached.
+use super::{fallbacks::Fallbacks, write::PlannedWrite};
+use crate::{
+    replica::{self, LocalReplica, fence, route::KeyRoute},
+    request::{HOP_TIMEOUT, RequestContext},
+};
+
+/// Maximum number of times that a request is forwarded. More than once happens only while views
+/// differ or owners are unreachable.
 const HOPS_MAX: u8 = 2;
 
-/// What came of it.
-#[expect(clippy::large_enum_variant, reason = "it lives for a few lines")]
-pub(crate) enum Forward {
-    /// Another node has coordinated.
+/// The outcome of forwarding a write.
+#[expect(clippy::large_enum_variant, reason = "short-lived local value")]
+pub(crate) enum ForwardOutcome {
+    /// Another node coordinated the write.
     Answered(Reply),
-    /// No owner can be reached, and this node is the fallback whose turn it is.
-    Here,
+    /// No owner is reachable and this node is the first available fallback.
+    CoordinateLocally,
 }
 
-impl Planned<'_> {
-    /// Gives the request to another node. The next one gets it only if the one before has certainly not seen it.
-    pub(super) async fn hand_over(&self) -> Result<Forward, Failure> {
-        let Planned { coordinator, change, due, place, quorum, .. } = self;
-        let due = *due;
+impl PlannedWrite<'_> {
+    /// Forwards the request. The next node is tried only if the previous one definitely did not
+    /// apply it.
+    pub(super) async fn forward(&self) -> Result<ForwardOutcome, Failure> {
+        let PlannedWrite { coordinator, change, ctx, route, quorum, .. } = self;
+        let ctx = *ctx;
         if change.expired_by_ms.is_some() {
-            // another node would take it for a delete of everything
-            let detail = "only an owner deletes expired values";
+            // Another node would treat the request as an unconditional delete.
+            let detail = "only an owner can delete expired values";
             return Err(Failure::refused(ErrorCode::NoOwnerReachable, detail));
         }
-        let is_owner = place.owners(place.bucket_n()).contains(coordinator.cluster.id);
+        let is_owner = route.owners(route.bucket_n()).contains(coordinator.cluster.id);
         if change.request.hops >= HOPS_MAX {
             if quorum.sloppy() && !is_owner {
-                return Ok(Forward::Here);
+                return Ok(ForwardOutcome::CoordinateLocally);
             }
-            let detail = "no owner with an undamaged record was found";
+            let detail = "cannot find an owner with an intact record of the key";
             return Err(Failure::refused(ErrorCode::NoOwnerReachable, detail));
         }
         let hops = change.request.hops + 1;
-        let request = Request::Write(Write { hops, ..change.request.clone() });
-        let mut tried = Tried::default();
+        let request = Request::Write(WriteRequest { hops, ..change.request.clone() });
+        let mut attempts = ForwardAttempts::default();
 
-        let mut owners = place.owners(quorum.n()).all();
-        let both = place.owners(quorum.n()).sets();
+        let mut owners = route.owners(quorum.n()).all();
+        let owner_sets = route.owners(quorum.n()).sets();
         owners.retain(|owner| *owner != coordinator.cluster.id);
-        // while the partition moves first one that stays: it holds the key, and its step counts twice
-        let stays = |owner: &NodeId| both.iter().all(|set| set.contains(owner));
+        // During a move, prefer an owner in both sets: it has the key, and its local write counts
+        // toward both quorums.
+        let stays = |owner: &NodeId| owner_sets.iter().all(|set| set.contains(owner));
         let rank = |owner: &NodeId| coordinator.cluster.failure_detector.rank(*owner);
         owners.sort_by_key(|owner| (rank(owner).0, !stays(owner), rank(owner).1));
         for owner in owners {
             if coordinator.cluster.failure_detector.is_down(owner) {
-                tried.unreachable(owner, "down");
+                attempts.unreachable(owner, "down");
             } else if let Some(reply) =
-                ask(&coordinator.replica, owner, place, &request, due, &mut tried).await?
+                try_forward(&coordinator.replica, owner, route, &request, ctx, &mut attempts)
+                    .await?
             {
-                return Ok(Forward::Answered(reply));
+                return Ok(ForwardOutcome::Answered(reply));
             }
         }
         if quorum.sloppy() {
-            let mut stand_ins = Fallbacks::of(place);
-            while let Some(fallback) = stand_ins.next(&coordinator.cluster) {
+            let mut fallbacks = Fallbacks::for_route(route);
+            while let Some(fallback) = fallbacks.next(&coordinator.cluster) {
                 if fallback == coordinator.cluster.id {
                     if let Err(failure) =
-                        coordinator.replica.takes_change(change.operation.only_removes())
+                        coordinator.replica.check_change_allowed(change.operation.only_removes())
                     {
-                        tried.refused(failure);
+                        attempts.refused(failure);
                     } else if !coordinator
                         .replica
                         .hints
-                        .has_room(place.first_owner(), change.bytes())
+                        .has_capacity(route.first_owner(), change.bytes())
                     {
-                        tried.refused(replica::hints_full(
+                        attempts.refused(replica::hints_full(
                             &coordinator.cluster,
-                            place.first_owner(),
+                            route.first_owner(),
                         ));
                     } else {
-                        return Ok(Forward::Here);
+                        return Ok(ForwardOutcome::CoordinateLocally);
                     }
                     continue;
                 }
                 if let Some(reply) =
-                    ask(&coordinator.replica, fallback, place, &request, due, &mut tried).await?
+                    try_forward(&coordinator.replica, fallback, route, &request, ctx, &mut attempts)
+                        .await?
                 {
-                    return Ok(Forward::Answered(reply));
+                    return Ok(ForwardOutcome::Answered(reply));
                 }
             }
         }
-        if let Some(refusal) = tried.refusal {
+        if let Some(refusal) = attempts.refusal {
             return Err(refusal);
         }
-        let who = if quorum.sloppy() { "no owner or fallback" } else { "no owner" };
-        let tried = tried.unreachable.join(", ");
-        let detail =
-            format!("{who} of the key can be reached from {} ({tried})", coordinator.cluster.id);
+        let subject = if quorum.sloppy() { "no owner or fallback" } else { "no owner" };
+        let attempts = attempts.unreachable.join(", ");
+        let detail = format!(
+            "{subject} of the key can be reached from {} ({attempts})",
+            coordinator.cluster.id
+        );
         Err(Failure::refused(ErrorCode::NoOwnerReachable, detail))
     }
 }
 
-/// Why nobody has taken the request so far.
+/// The failures of the forwarding attempts so far.
 #[derive(Default)]
-struct Tried {
+struct ForwardAttempts {
     unreachable: Vec<String>,
-    /// The last refusal of somebody who was reached.
+    /// The most recent rejection from a reachable node.
     refusal: Option<Failure>,
 }
 
-impl Tried {
-    fn unreachable(&mut self, node: NodeId, why: impl std::fmt::Display) {
-        self.unreachable.push(format!("{node}: {why}"));
+impl ForwardAttempts {
+    fn unreachable(&mut self, node: NodeId, reason: impl std::fmt::Display) {
+        self.unreachable.push(format!("{node}: {reason}"));
     }
 
     fn refused(&mut self, failure: Failure) {
@@ -123,71 +133,75 @@ impl Tried {
     }
 }
 
-/// The answer of one node, or nothing if it has certainly not begun the request.
-async fn ask(
+/// Forwards the request to one node. Returns `None` if that node definitely did not start it.
+async fn try_forward(
     replica: &LocalReplica,
     to: NodeId,
-    place: &Place,
+    route: &KeyRoute,
     request: &Request,
-    due: Due,
-    tried: &mut Tried,
+    ctx: RequestContext,
+    attempts: &mut ForwardAttempts,
 ) -> Result<Option<Reply>, Failure> {
-    let envelope = place.envelope(&replica.cluster, due);
-    replica.traces.note_with(due, Deed::HandedOver, to);
-    let call = replica.cluster.transport.call(to, Lane::Request, envelope, request.clone());
-    let limit = due.deadline.min(replica.clock.now() + HOP_LIMIT);
+    let envelope = route.envelope(&replica.cluster, ctx);
+    replica.traces.record_with_peer(ctx, TraceEvent::Forwarded, to);
+    let call = replica.cluster.transport.call(to, Channel::Request, envelope, request.clone());
+    let limit = ctx.deadline.min(replica.clock.now() + HOP_TIMEOUT);
     match tokio::time::timeout_at(limit, call).await {
-        Ok(answer) => {
-            replica.cluster.failure_detector.learn(to, &answer);
-            replica.traces.note_with(due, Deed::HandedBack, to);
-            match answer {
+        Ok(response) => {
+            replica.cluster.failure_detector.record_result(to, &response);
+            replica.traces.record_with_peer(ctx, TraceEvent::ForwardReturned, to);
+            match response {
                 Ok((epoch, Reply::Failed(failure))) if is_stale(&failure) => {
-                    fence::catch_up(&replica.cluster, to, epoch, due.deadline).await;
-                    if place.is_stale(&replica.cluster) {
-                        return Err(*failure); // the rest of this plan is stale too
+                    fence::catch_up(&replica.cluster, to, epoch, ctx.deadline).await;
+                    if route.is_stale(&replica.cluster) {
+                        return Err(*failure); // The rest of this plan is stale too.
                     }
-                    tried.refused(*failure);
+                    attempts.refused(*failure);
                     Ok(None)
                 }
-                Ok((_, Reply::Failed(failure))) if takes_none(&failure) => {
-                    tried.refused(*failure);
+                Ok((_, Reply::Failed(failure))) if is_node_specific_refusal(&failure) => {
+                    attempts.refused(*failure);
                     Ok(None)
                 }
                 Ok((_, reply)) => Ok(Some(reply)),
                 Err(error) if error.not_sent() => {
-                    tried.unreachable(to, error);
+                    attempts.unreachable(to, error);
                     Ok(None)
                 }
-                Err(error) => Err(unknown(to, &error.to_string())),
+                Err(error) => Err(unknown_outcome(to, &error.to_string())),
             }
         }
-        Err(_) => Err(unknown(to, "no answer in time")),
+        Err(_) => Err(unknown_outcome(to, "timed out")),
     }
 }
 
-/// Whether a node has not done it because the ring changes faster than it plans.
+/// Returns true if a node did not apply the request because the ring changed while it was planning.
 fn is_stale(failure: &Failure) -> bool {
-    failure.code == ErrorCode::StaleView && failure.effect == Effect::NotApplied
+    failure.code == ErrorCode::StaleView && failure.effect == WriteEffect::NotApplied
 }
 
-/// Whether a node has refused for a reason of its own, and has done nothing: another may do it.
-fn takes_none(failure: &Failure) -> bool {
+/// Returns true if a node rejected the request for a local reason without applying it, so that
+/// another node can be tried.
+fn is_node_specific_refusal(failure: &Failure) -> bool {
     let own_reason = matches!(
         failure.code,
         ErrorCode::HintsFull
             | ErrorCode::ReadOnly
-            | ErrorCode::ClockOff
+            | ErrorCode::ClockSkew
             | ErrorCode::Stopping
-            | ErrorCode::Rising
+            | ErrorCode::Starting
             | ErrorCode::Overloaded
             | ErrorCode::NoOwnerReachable
     );
-    own_reason && failure.effect == Effect::NotApplied
+    own_reason && failure.effect == WriteEffect::NotApplied
 }
 
-fn unknown(to: NodeId, why: &str) -> Failure {
+fn unknown_outcome(to: NodeId, reason: &str) -> Failure {
     Failure {
-        effect: Effect::Unknown,
-        ..Failure::refused(ErrorCode::DeadlinePassed, format!("handed to {to}: {why}"))
+        effect: WriteEffect::Unknown,
+        ..Failure::refused(
+            ErrorCode::DeadlinePassed,
+            format!("outcome unknown after forwarding the request to {to}: {reason}"),
+        )
     }
 }

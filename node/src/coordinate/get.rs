@@ -1,35 +1,43 @@
-//! The life of a GET, seen from its coordinator.
+//! The coordinator's read path.
 //!
-//! The own copy first, if we are an owner, then the nearest others, `r` in all. Whoever fails is replaced by the next
-//! owner at once; whoever is slower than usual gets company ([`crate::request::hedge`]); whoever is silent for a quarter of the
-//! time is given up. When no owner is left to ask and the request is sloppy, fallbacks are asked for their hints; one that
-//! has none has not answered. At `r` answers the states are joined and the client has its reply.
+//! A read queries `r` owners: the local replica first if this node is an owner, then the nearest
+//! others. An owner that fails is replaced by the next one immediately. A slower response than
+//! usual triggers a hedged request ([`crate::request::hedge`]), and an owner that has not responded
+//! after a quarter of the timeout is replaced. If no owners remain and the quorum is sloppy,
+//! fallbacks are queried for their hints; a fallback without a hint does not count. After `r`
+//! responses the states are joined and returned to the client.
 //!
-//! While the partition moves `r` answers are needed among its old owners and among its new ones ([`replica_selection`]). If it changes
-//! under the read, the read begins again: what was answered belongs to a plan that is over.
+//! While the partition is moving, `r` responses are required from both the old and the new owner
+//! set ([`replica_selection`]). If the partition changes during the read, the responses are
+//! discarded and the read restarts.
 //!
-//! An owner that has just started, and is still recovering, counts as a fallback does ([`crate::replica::recovery`]). An owner in
-//! doubt ([`crate::replica::doubt`]) may have lost something of the key. What it holds is joined, and its answer does
-//! not count: somebody else is asked in its place. Only when everybody has answered who may hold anything of the key, that is
-//! enough, whoever has lost memory ([`everybody`]).
+//! An owner that is still synchronizing after a restart counts as a fallback
+//! ([`crate::replica::recovery`]). An owner with unverified data ([`crate::replica::unverified`])
+//! may have lost part of the key. Its state is joined, but its response does not count, and another
+//! replica is queried instead. Regardless of data loss, the read succeeds once every node that may
+//! hold data for the key has responded ([`all_replicas`]).
 //!
-//! A large state is taken only when there is room for it ([`large`]); then the read begins again.
+//! A large state is fetched only under a memory permit ([`large`]). The read restarts once it has
+//! one.
 //!
-//! In a session the answer must know all that the session has seen ([`Reader::to_know`]): as long as it does not, further
-//! owners are asked, then fallbacks, then all of them again until time is over.
+//! In a session, the result must include everything that the session has observed
+//! ([`ReadOptions::required_context`]). Until it does, the read queries further owners, then
+//! fallbacks, and then retries until the deadline.
 //!
-//! Owners that were behind get the joined state: afterwards, or before the client hears anything (`repair = blocking`), or
-//! not at all. An owner in doubt that has nothing but a damaged record gives no answer. It gets the joined state like
-//! everybody.
+//! Stale owners receive the joined state in the background, before the reply (`repair = blocking`),
+//! or not at all, depending on the repair mode. An owner that has only a corrupt record does not
+//! count toward the quorum, but is repaired like any other.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use atoll_antientropy::{Context, Floor, Replica, State};
-use atoll_ring::{NodeId, Outcome as Verdict, OwnerSet, Quorum, Tally, Vote};
-use atoll_transport::Boxed;
+use atoll_antientropy::{CausalContext, CrdtState, GcWatermark, WatermarkedState};
+use atoll_ring::{
+    NodeId, OwnerSet, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote,
+};
+use atoll_transport::BoxFuture;
 use atoll_wire::{
-    Deed, Doubt, Effect, ErrorCode, Failure, Found, Get, Outcome as Did, Repair, ReplicaReport,
-    Reply,
+    ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, RecoveryStatus, ReplicaOutcome,
+    ReplicaReport, Reply, TraceEvent, WriteEffect,
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -37,620 +45,669 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::{
-    Coordinator, LOST_PATIENCE, PLANS_MAX, fallbacks::Fallbacks, planned_in_vain,
-    response_tracker::is_open,
+    Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, fallbacks::Fallbacks, replanning_exhausted,
+    response_tracker::may_still_respond,
 };
 use crate::{
     mutation::{self, Mutation},
-    replica::{self, Known, fence, floors::KeyFloor, place::Place, strong::is_strong},
-    request::{Due, SILENCE_SHARE, failed, micros, peer_latency::Leg},
-    storage::record::Record,
+    replica::{
+        self, KeyState, fence, route::KeyRoute, strong::is_strong, watermarks::KeyWatermark,
+    },
+    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, micros, peer_latency::Hop},
+    storage::record::StoredRecord,
     strong,
 };
 
-mod everybody;
+mod all_replicas;
 mod fetch;
 mod large;
 mod repair;
 mod replica_selection;
 mod reply;
 
-use fetch::{Answer, Fetched, Held};
+use fetch::{EncodedState, FetchOutcome, ReplicaState};
 pub(crate) use large::LargeReads;
-use large::{LARGE_BYTES, Room};
+use large::{LARGE_BYTES, LargeReadPermit};
 
 /// Reads a key from `r` of its owners.
-pub(crate) async fn get(coordinator: Arc<Coordinator>, get: Get, due: Due) -> Reply {
-    let began = coordinator.clock.now();
-    match try_get(&coordinator, get, due).await {
+pub(crate) async fn get(
+    coordinator: Arc<Coordinator>,
+    get: GetRequest,
+    ctx: RequestContext,
+) -> Reply {
+    let started_at = coordinator.clock.now();
+    match try_get(&coordinator, get, ctx).await {
         Ok(found) => {
-            coordinator.request_stats.read(coordinator.clock.now() - began, &found);
+            coordinator.request_stats.record_read(coordinator.clock.now() - started_at, &found);
             Reply::Found(found)
         }
         Err(failure) => {
-            coordinator.request_stats.missed(&failure);
+            coordinator.request_stats.record_failure(&failure);
             failed(failure)
         }
     }
 }
 
-async fn try_get(coordinator: &Arc<Coordinator>, get: Get, due: Due) -> Result<Found, Failure> {
-    if is_strong(&coordinator.replica, due.bucket) {
-        return Box::pin(strong::read::get(&coordinator.strong, get, due)).await;
+async fn try_get(
+    coordinator: &Arc<Coordinator>,
+    get: GetRequest,
+    ctx: RequestContext,
+) -> Result<ReadResponse, Failure> {
+    if is_strong(&coordinator.replica, ctx.bucket) {
+        return Box::pin(strong::read::get(&coordinator.strong, get, ctx)).await;
     }
-    let place = Place::of(&coordinator.replica, due.bucket, get.key.clone())?;
-    let quorum = super::quorum(&get.quorum, &place)?;
+    let route = KeyRoute::new(&coordinator.replica, ctx.bucket, get.key.clone())?;
+    let quorum = super::quorum(&get.quorum, &route)?;
     let session = get.session.filter(|_| !mutation::is_on(Mutation::ForgetSession));
     let in_session = session.is_some();
-    let to_know = place.open(&coordinator.cluster, session.unwrap_or_default())?;
-    let reader = Reader { quorum, repair: get.repair, in_session, to_know };
-    let (read, joined) = read(coordinator, place, reader, due).await?;
+    let required_context = route.open_context(&coordinator.cluster, session.unwrap_or_default())?;
+    let options = ReadOptions { quorum, repair: get.repair, in_session, required_context };
+    let (read, joined) = read(coordinator, route, options, ctx).await?;
     coordinator.request_stats.count_read();
-    Ok(read.found(joined))
+    Ok(read.into_reply(joined))
 }
 
-/// The joined state of so many owners, for whoever coordinates a change.
+/// Reads the joined state of a key on behalf of a write coordinator.
 pub(super) async fn read_state(
     coordinator: &Arc<Coordinator>,
-    place: &Place,
-    reader: Reader,
-    due: Due,
-) -> Result<Replica, Failure> {
-    let (read, joined) = read(coordinator, place.clone(), reader, due).await?;
-    let heard = joined.clone();
-    drop(read.found(joined)); // whoever was behind is mended as after any read
-    Ok(heard)
+    route: &KeyRoute,
+    options: ReadOptions,
+    ctx: RequestContext,
+) -> Result<WatermarkedState, Failure> {
+    let (read, joined) = read(coordinator, route.clone(), options, ctx).await?;
+    let state = joined.clone();
+    drop(read.into_reply(joined)); // Stale replicas are repaired as after any other read.
+    Ok(state)
 }
 
-/// Reads until the answer is good, or time is over: with every view that comes meanwhile, and again if what the session
-/// has seen is still on its way.
+/// Retries a read until it succeeds or the deadline passes. It replans after each view change, and
+/// retries while writes that the session has observed are still propagating.
 async fn read(
     coordinator: &Arc<Coordinator>,
-    mut place: Place,
-    reader: Reader,
-    due: Due,
-) -> Result<(Box<Read>, Replica), Failure> {
+    mut route: KeyRoute,
+    options: ReadOptions,
+    ctx: RequestContext,
+) -> Result<(Box<QuorumRead>, WatermarkedState), Failure> {
     let mut plans = 1;
-    let mut room = None;
+    let mut permit = None;
     loop {
         let fence = coordinator.cluster.restart_fence.mark();
-        let read = Read::start(coordinator, place.clone(), reader.clone(), due, room.clone());
+        let read =
+            QuorumRead::start(coordinator, route.clone(), options.clone(), ctx, permit.clone());
         match read.outcome().await {
-            // a blocking read counts replicas like a write
-            Outcome::Read(..)
-                if reader.repair == Repair::Blocking
+            // A blocking read counts replicas like a write.
+            ReadAttemptOutcome::Read(..)
+                if options.repair == ReadRepairMode::Blocking
                     && coordinator.cluster.restart_fence.has_moved(fence) => {}
-            Outcome::Read(read, joined) => return Ok((read, joined)),
-            Outcome::Failed(failure) => return Err(failure),
-            Outcome::TooLarge(bytes) => {
-                room =
-                    Some(Box::pin(coordinator.large_reads.room_to_read(bytes, due.deadline)).await?)
+            ReadAttemptOutcome::Read(read, joined) => return Ok((read, joined)),
+            ReadAttemptOutcome::Failed(failure) => return Err(failure),
+            ReadAttemptOutcome::TooLarge(bytes) => {
+                permit = Some(
+                    Box::pin(coordinator.large_reads.acquire_permit(bytes, ctx.deadline)).await?,
+                )
             }
-            Outcome::KnowsTooLittle(failure) => {
-                if coordinator.clock.now() + KNOW_MORE_SOON >= due.deadline {
+            ReadAttemptOutcome::SessionUnsatisfied(failure) => {
+                if coordinator.clock.now() + SESSION_RETRY_DELAY >= ctx.deadline {
                     return Err(failure);
                 }
-                tokio::time::sleep(KNOW_MORE_SOON).await;
+                tokio::time::sleep(SESSION_RETRY_DELAY).await;
             }
-            Outcome::PlanIsOver => {
-                if plans == PLANS_MAX || coordinator.clock.now() >= due.deadline {
-                    return Err(planned_in_vain(Effect::NotApplied));
+            ReadAttemptOutcome::StalePlan => {
+                if plans == PLANS_MAX || coordinator.clock.now() >= ctx.deadline {
+                    return Err(replanning_exhausted(WriteEffect::NotApplied));
                 }
                 plans += 1;
-                coordinator.traces.note(due, Deed::PlannedAnew);
-                tracing::debug!("a read is planned anew");
+                coordinator.traces.record(ctx, TraceEvent::Replanned);
+                tracing::debug!("replanning a read");
             }
         }
-        place = place.anew(&coordinator.cluster);
+        route = route.refresh(&coordinator.cluster);
     }
 }
 
-/// How a read is asked.
+/// The consistency options of a read.
 #[derive(Clone)]
-pub(super) struct Reader {
+pub(super) struct ReadOptions {
     pub(super) quorum: Quorum,
-    pub(super) repair: Repair,
-    /// Replicas answer after the commit that holds what they answer: what a session has seen once stays.
+    pub(super) repair: ReadRepairMode,
+    /// If true, replicas respond only after the returned state is committed, so that nothing a
+    /// session has observed can be lost.
     pub(super) in_session: bool,
-    /// What the answer must know.
-    pub(super) to_know: Context,
+    /// The causal context that the result must cover.
+    pub(super) required_context: CausalContext,
 }
 
-impl Reader {
-    /// Whether what replicas answer must be on their disks.
+impl ReadOptions {
+    /// Returns true if replicas must respond with durable state only.
     fn durable(&self) -> bool {
-        self.in_session || self.repair == Repair::Blocking
+        self.in_session || self.repair == ReadRepairMode::Blocking
     }
 }
 
-/// What came of one plan of a read.
-enum Outcome {
-    /// Enough have answered, and this is what they know.
-    Read(Box<Read>, Replica),
+/// The outcome of one attempt at a read.
+enum ReadAttemptOutcome {
+    /// The quorum was met. Contains the joined state.
+    Read(Box<QuorumRead>, WatermarkedState),
     Failed(Failure),
-    /// Everybody who could be asked knows less than the session has seen.
-    KnowsTooLittle(Failure),
-    /// The partition has changed its owners meanwhile.
-    PlanIsOver,
-    /// A state has so many bytes that there must be room for it first.
+    /// The reachable replicas lack writes that the session has observed.
+    SessionUnsatisfied(Failure),
+    /// The partition's owners changed during the read.
+    StalePlan,
+    /// A state of this size in bytes requires a large-read permit.
     TooLarge(usize),
 }
 
-/// How long until everybody is asked again for what a session has seen: a write or a hint is on its way.
-const KNOW_MORE_SOON: Duration = Duration::from_millis(20);
+/// Delay before retrying a session read, to let an in-flight write or hint arrive.
+const SESSION_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// A read under way.
-struct Read {
+/// The state of a read in progress.
+struct QuorumRead {
     coordinator: Arc<Coordinator>,
-    place: Place,
-    reader: Reader,
-    due: Due,
+    route: KeyRoute,
+    options: ReadOptions,
+    ctx: RequestContext,
     started: Instant,
-    tally: Tally,
-    /// The owner sets in which it counts: one, or two while the partition moves.
+    tally: QuorumTally,
+    /// The owner sets that each need a quorum: one, or two while the partition is moving.
     sets: SmallVec<[OwnerSet; 1]>,
     reports: Vec<ReplicaReport>,
-    /// Owners not asked yet, the best first.
+    /// Owners not yet queried, best first.
     reserve: VecDeque<NodeId>,
-    /// Fallbacks not asked yet.
-    stand_ins: Fallbacks,
-    /// Owners that gave no answer and for whom nobody was asked yet.
-    vacant: VecDeque<NodeId>,
-    asked: FuturesUnordered<Boxed<(Who, Fetched)>>,
-    answers: Vec<(Who, Answer)>,
-    /// What the client shall know to be repaired.
+    /// Fallbacks not yet queried.
+    fallbacks: Fallbacks,
+    /// Owners that did not respond and have no replacement yet.
+    vacant_slots: VecDeque<NodeId>,
+    in_flight: FuturesUnordered<BoxFuture<(ReadTarget, FetchOutcome)>>,
+    responses: Vec<(ReadTarget, ReplicaState)>,
+    /// The nodes reported to the client as repaired.
     repaired: Vec<u32>,
-    /// Somebody has refused because of a view that we have not seen.
-    left_behind: bool,
-    /// What the answers know that came so far; kept only if something must be known.
-    known: Context,
-    /// Somebody's record was damaged, and what was in it may be known to nobody else.
+    /// True if a replica rejected the read because it has a view that this node lacks.
+    has_stale_view: bool,
+    /// The joined context of the responses so far. Maintained only if the read has a required
+    /// context.
+    known_context: CausalContext,
+    /// True if a replica's record was corrupt. It may have held the only copy of a write.
     damaged: bool,
-    /// Nodes that have not heard enough others since their start.
-    unheard: Vec<NodeId>,
-    /// The own copy of an owner: others are asked whether they hold the same.
-    own: Option<Held>,
-    /// For a large state; without it none is taken.
-    room: Option<Room>,
-    /// How many bytes a state has that was not taken.
+    /// Nodes that have not synchronized with enough replicas since they started.
+    unconfirmed: Vec<NodeId>,
+    /// The local replica's state. Other owners are sent its digest and omit their state if it
+    /// matches.
+    local_state: Option<EncodedState>,
+    /// The permit required to fetch a large state.
+    permit: Option<LargeReadPermit>,
+    /// The size in bytes of a state that was too large to fetch without a permit, or 0.
     too_large: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Who {
+enum ReadTarget {
     Owner(NodeId),
-    /// A fallback, and the owner in whose seat it votes.
-    StandIn(NodeId, NodeId),
+    /// A fallback, and the owner that it substitutes for.
+    Fallback(NodeId, NodeId),
 }
 
-impl Who {
+impl ReadTarget {
     fn node(self) -> NodeId {
         match self {
-            Who::Owner(node) | Who::StandIn(node, _) => node,
+            ReadTarget::Owner(node) | ReadTarget::Fallback(node, _) => node,
         }
     }
 }
 
-impl Read {
+impl QuorumRead {
     fn start(
         coordinator: &Arc<Coordinator>,
-        place: Place,
-        reader: Reader,
-        due: Due,
-        room: Option<Room>,
+        route: KeyRoute,
+        options: ReadOptions,
+        ctx: RequestContext,
+        permit: Option<LargeReadPermit>,
     ) -> Box<Self> {
-        let quorum = reader.quorum;
-        let owners = place.owners_to_read(quorum.n());
+        let quorum = options.quorum;
+        let owners = route.owners_to_read(quorum.n());
         let (all, sets) = (owners.all(), owners.sets());
         let mut order = all.clone();
-        // while the partition moves, of equals first those who stay: their answers count in both sets
+        // During a move, break ties in favor of owners in both sets: their responses count twice.
         let stays = |owner: &NodeId| sets.iter().all(|set| set.contains(owner));
         order.sort_by_key(|owner| {
             let (state, distance) = coordinator.cluster.failure_detector.rank(*owner);
             (*owner != coordinator.cluster.id, state, !stays(owner), distance)
         });
-        let (reserve, at_once) = replica_selection::enough(&order, &sets, quorum.r());
+        let (reserve, initial_count) = replica_selection::select_owners(&order, &sets, quorum.r());
         let report = |owner: NodeId| ReplicaReport {
             node: owner.0,
-            stands_in_for: None,
-            outcome: Did::NotAsked,
+            fallback_for: None,
+            outcome: ReplicaOutcome::NotContacted,
             micros: 0,
         };
-        let mut read = Box::new(Read {
+        let mut read = Box::new(QuorumRead {
             coordinator: coordinator.clone(),
-            tally: Tally::new(owners, quorum.of_read(), quorum.sloppy()),
+            tally: QuorumTally::new(owners, quorum.read_requirements(), quorum.sloppy()),
             reports: all.into_iter().map(report).collect(),
             sets,
             reserve,
-            stand_ins: match quorum.sloppy() {
-                true => Fallbacks::of(&place),
+            fallbacks: match quorum.sloppy() {
+                true => Fallbacks::for_route(&route),
                 false => Fallbacks::none(),
             },
-            vacant: VecDeque::new(),
-            asked: FuturesUnordered::new(),
-            answers: Vec::new(),
+            vacant_slots: VecDeque::new(),
+            in_flight: FuturesUnordered::new(),
+            responses: Vec::new(),
             repaired: Vec::new(),
-            left_behind: false,
-            known: Context::new(),
+            has_stale_view: false,
+            known_context: CausalContext::new(),
             damaged: false,
-            unheard: Vec::new(),
-            own: None,
-            room,
+            unconfirmed: Vec::new(),
+            local_state: None,
+            permit,
             too_large: 0,
             started: coordinator.clock.now(),
-            place,
-            reader,
-            due,
+            route,
+            options,
+            ctx,
         });
-        for _ in 0..at_once {
+        for _ in 0..initial_count {
             if let Some(owner) = read.reserve.pop_front() {
-                read.ask(Who::Owner(owner));
+                read.query(ReadTarget::Owner(owner));
             }
         }
         read
     }
 
-    /// Whether the partition has changed since this was planned.
+    /// Returns true if the partition has changed since this read was planned.
     fn is_stale(&self) -> bool {
-        fence::of_own(&self.coordinator.cluster, self.place.partition, self.place.epoch()).is_err()
+        fence::check_local_plan(&self.coordinator.cluster, self.route.partition, self.route.epoch())
+            .is_err()
     }
 
-    async fn outcome(mut self: Box<Self>) -> Outcome {
-        self.until_decided().await;
+    async fn outcome(mut self: Box<Self>) -> ReadAttemptOutcome {
+        self.wait_for_quorum().await;
         let mut verdict = self.tally.outcome();
-        if verdict == Verdict::Lost
-            && self.has_forgetful()
-            && Box::pin(self.hears_everybody()).await
+        if verdict == TallyOutcome::Failed
+            && self.has_recovering_replica()
+            && Box::pin(self.query_all_replicas()).await
         {
-            verdict = Verdict::Won;
+            verdict = TallyOutcome::Reached;
         }
-        self.coordinator.traces.note(self.due, Deed::Decided);
+        self.coordinator.traces.record(self.ctx, TraceEvent::Decided);
         if self.is_stale() {
-            return Outcome::PlanIsOver;
+            return ReadAttemptOutcome::StalePlan;
         }
         if self.too_large > 0 {
-            return Outcome::TooLarge(self.too_large);
+            return ReadAttemptOutcome::TooLarge(self.too_large);
         }
         let failure = match verdict {
-            Verdict::Won if !self.knows_enough() => {
-                return Outcome::KnowsTooLittle(self.knows_too_little());
+            TallyOutcome::Reached if !self.satisfies_session() => {
+                return ReadAttemptOutcome::SessionUnsatisfied(self.session_failure());
             }
-            Verdict::Won => {
+            TallyOutcome::Reached => {
                 let joined = match self.joined() {
                     Ok(joined) => joined,
-                    Err(failure) => return Outcome::Failed(failure),
+                    Err(failure) => return ReadAttemptOutcome::Failed(failure),
                 };
-                if self.reader.repair == Repair::Blocking {
-                    let sure = Box::pin(self.make_sure(&joined)).await;
-                    self.coordinator.traces.note(self.due, Deed::Assured);
+                if self.options.repair == ReadRepairMode::Blocking {
+                    let repair_result = Box::pin(self.repair_blocking(&joined)).await;
+                    self.coordinator.traces.record(self.ctx, TraceEvent::ReplicationConfirmed);
                     if self.is_stale() {
-                        return Outcome::PlanIsOver;
+                        return ReadAttemptOutcome::StalePlan;
                     }
-                    if let Err(failure) = sure {
-                        return Outcome::Failed(failure);
+                    if let Err(failure) = repair_result {
+                        return ReadAttemptOutcome::Failed(failure);
                     }
                 }
-                return Outcome::Read(self, joined);
+                return ReadAttemptOutcome::Read(self, joined);
             }
-            Verdict::Lost => {
+            TallyOutcome::Failed => {
                 if self.damaged {
-                    Box::pin(self.hear_the_others()).await; // whether every copy is damaged makes a difference to whoever reads
+                    // The error must state whether all replicas are corrupt.
+                    Box::pin(self.query_remaining_owners()).await;
                 } else {
-                    self.hear_the_asked(LOST_PATIENCE).await; // the error says who has answered
+                    // The error lists the replicas that responded.
+                    self.await_in_flight(FAILURE_GRACE_PERIOD).await;
                 }
-                let code = match self.left_behind {
+                let code = match self.has_stale_view {
                     true => ErrorCode::StaleView,
                     false => ErrorCode::ReadQuorumNotMet,
                 };
-                self.not_met(code)
+                self.quorum_failure(code)
             }
-            Verdict::Pending => self.not_met(ErrorCode::DeadlinePassed),
+            TallyOutcome::Pending => self.quorum_failure(ErrorCode::DeadlinePassed),
         };
-        Outcome::Failed(failure)
+        ReadAttemptOutcome::Failed(failure)
     }
 
-    /// Whether what was answered is all that must be known.
-    fn knows_enough(&self) -> bool {
-        self.known.covers(&self.reader.to_know)
+    /// Returns true if the responses cover the session's required context.
+    fn satisfies_session(&self) -> bool {
+        self.known_context.covers(&self.options.required_context)
     }
 
-    /// Whether it goes on: it is not decided, or it is won and something is missing that the session has seen.
+    /// Returns true if more responses are needed, either for the quorum or for the session's
+    /// context.
     fn is_open(&self) -> bool {
         match self.tally.outcome() {
-            Verdict::Pending => true,
-            Verdict::Won => !self.knows_enough(),
-            Verdict::Lost => false,
+            TallyOutcome::Pending => true,
+            TallyOutcome::Reached => !self.satisfies_session(),
+            TallyOutcome::Failed => false,
         }
     }
 
-    async fn until_decided(&mut self) {
-        let left = self.due.deadline.saturating_duration_since(self.started);
-        let patience: Duration = left / SILENCE_SHARE;
-        let mut silence_ends = self.started + patience;
-        let mut hedge_at = match self.asked.is_empty() {
+    async fn wait_for_quorum(&mut self) {
+        let remaining = self.ctx.deadline.saturating_duration_since(self.started);
+        let timeout: Duration = remaining / RESPONSE_TIMEOUT_DIVISOR;
+        let mut give_up_at = self.started + timeout;
+        let mut hedge_at = match self.in_flight.is_empty() {
             true => None,
-            false => self.coordinator.hedge.begin().map(|patience| self.started + patience),
+            false => self.coordinator.hedge.on_read().map(|timeout| self.started + timeout),
         };
         while self.is_open() && !self.is_stale() && self.too_large == 0 {
-            if self.asked.is_empty() && !self.ask_another(None) && !self.ask_for_more() {
+            if self.in_flight.is_empty()
+                && !self.query_replacement(None)
+                && !self.query_extra_fallback()
+            {
                 return;
             }
-            let next = hedge_at.unwrap_or(silence_ends).min(silence_ends);
+            let next = hedge_at.unwrap_or(give_up_at).min(give_up_at);
             tokio::select! { biased;
-                Some((who, fetched)) = self.asked.next() => self.count(who, fetched),
-                () = tokio::time::sleep_until(self.due.deadline) => return,
+                Some((target, fetched)) = self.in_flight.next() => self.record_response(target, fetched),
+                () = tokio::time::sleep_until(self.ctx.deadline) => return,
                 () = tokio::time::sleep_until(next) => {
                     if hedge_at.take_if(|at| *at <= next).is_some() {
-                        if !self.reserve.is_empty() && self.coordinator.hedge.take() {
-                            self.coordinator.traces.note(self.due, Deed::Hedged);
-                            self.ask_next_owners(None);
+                        if !self.reserve.is_empty() && self.coordinator.hedge.try_acquire() {
+                            self.coordinator.traces.record(self.ctx, TraceEvent::Hedged);
+                            self.query_next_owners(None);
                         }
                     } else {
-                        self.give_up_the_silent();
-                        silence_ends += patience;
+                        self.replace_unresponsive();
+                        give_up_at += timeout;
                     }
                 }
             }
         }
     }
 
-    /// Puts the question to somebody. The own copy answers at once.
-    fn ask(&mut self, who: Who) {
-        self.note(who, Did::Pending);
-        let node = who.node();
+    /// Queries a replica. The local replica is read immediately.
+    fn query(&mut self, target: ReadTarget) {
+        self.update_report(target, ReplicaOutcome::Pending);
+        let node = target.node();
         if node == self.coordinator.cluster.id {
-            self.ask_ourselves(who);
+            self.query_local(target);
         } else if self.coordinator.cluster.failure_detector.is_down(node) {
-            // a killed process leaves a connection that looks alive for a while; a call on it would use up our time
-            self.count(who, Fetched::Down);
+            // The connection to a killed process appears alive for a while; a call on it would
+            // waste the timeout.
+            self.record_response(target, FetchOutcome::Down);
         } else {
-            let deed = match who {
-                Who::Owner(_) => Deed::Sent,
-                Who::StandIn(..) => Deed::SentToFallback,
+            let event = match target {
+                ReadTarget::Owner(_) => TraceEvent::Sent,
+                ReadTarget::Fallback(..) => TraceEvent::SentToFallback,
             };
-            self.coordinator.traces.note_with(self.due, deed, node);
-            self.asked.push(self.fetch(who, self.own.clone()));
+            self.coordinator.traces.record_with_peer(self.ctx, event, node);
+            self.in_flight.push(self.fetch(target, self.local_state.clone()));
         }
     }
 
-    fn ask_ourselves(&mut self, who: Who) {
+    fn query_local(&mut self, target: ReadTarget) {
         if self.is_stale() {
-            return self.count(who, Fetched::Stale);
+            return self.record_response(target, FetchOutcome::Stale);
         }
-        let asked = self.coordinator.clock.now();
-        let known = match who {
-            Who::Owner(_) => replica::known(&self.coordinator.replica, &self.place.row),
-            Who::StandIn(..) => {
-                let hints = replica::hints_of(
+        let started_at = self.coordinator.clock.now();
+        let known = match target {
+            ReadTarget::Owner(_) => replica::key_state(&self.coordinator.replica, &self.route.row),
+            ReadTarget::Fallback(..) => {
+                let hints = replica::joined_hints(
                     &self.coordinator.replica,
-                    self.place.bucket,
-                    &self.place.key,
+                    self.route.bucket,
+                    &self.route.key,
                 );
-                hints.map(|known| (known, Doubt::No))
+                hints.map(|known| (known, RecoveryStatus::Verified))
             }
         };
-        self.coordinator.traces.note(self.due, Deed::OwnCopyRead);
-        let after = self.coordinator.clock.now() - asked;
-        self.coordinator.peer_latencies.add(self.coordinator.cluster.id, Leg::Fetch, after);
-        let floor = match who {
-            Who::Owner(_) => KeyFloor::of(&self.coordinator.replica, &self.place.row).held,
-            Who::StandIn(..) => Floor::NONE,
+        self.coordinator.traces.record(self.ctx, TraceEvent::LocalRead);
+        let after = self.coordinator.clock.now() - started_at;
+        self.coordinator.peer_latencies.add(self.coordinator.cluster.id, Hop::Fetch, after);
+        let watermark = match target {
+            ReadTarget::Owner(_) => {
+                KeyWatermark::for_row(&self.coordinator.replica, &self.route.row).current
+            }
+            ReadTarget::Fallback(..) => GcWatermark::NONE,
         };
-        let fetched = match (known, who) {
-            (Ok((Known::Corrupt, _)), _) => Fetched::Corrupt,
-            (Ok((Known::Nothing, _)), Who::StandIn(..)) => Fetched::Nothing,
-            (Ok((Known::Nothing, doubt)), Who::Owner(_)) => Fetched::of(Bytes::new(), floor, doubt),
-            (Ok((Known::State(record), _)), _)
-                if self.room.is_none() && record.bytes.len() > LARGE_BYTES =>
+        let fetched = match (known, target) {
+            (Ok((KeyState::Corrupt, _)), _) => FetchOutcome::Corrupt,
+            (Ok((KeyState::Nothing, _)), ReadTarget::Fallback(..)) => FetchOutcome::Nothing,
+            (Ok((KeyState::Nothing, recovery_status)), ReadTarget::Owner(_)) => {
+                FetchOutcome::new(Bytes::new(), watermark, recovery_status)
+            }
+            (Ok((KeyState::State(record), _)), _)
+                if self.permit.is_none() && record.bytes.len() > LARGE_BYTES =>
             {
-                Fetched::TooLarge(record.bytes.len())
+                FetchOutcome::TooLarge(record.bytes.len())
             }
-            (Ok((Known::State(Record { state, bytes, .. }), doubt)), _) => {
-                if matches!(who, Who::Owner(_)) {
-                    self.own = Some(Held { state, bytes: bytes.clone() });
+            (Ok((KeyState::State(StoredRecord { state, bytes, .. }), recovery_status)), _) => {
+                if matches!(target, ReadTarget::Owner(_)) {
+                    self.local_state = Some(EncodedState { state, bytes: bytes.clone() });
                 }
-                Fetched::of(bytes, floor, doubt)
+                FetchOutcome::new(bytes, watermark, recovery_status)
             }
-            (Ok((Known::Same, _)) | Err(_), _) => Fetched::Refused,
+            (Ok((KeyState::Same, _)) | Err(_), _) => FetchOutcome::Refused,
         };
-        if self.reader.durable() {
-            let settled = self.coordinator.replica.disk.settled(); // what was read may lie in the queue only
-            self.asked.push(Box::pin(async move {
-                (who, if settled.done().await.is_ok() { fetched } else { Fetched::Refused })
+        if self.options.durable() {
+            // The state that was read may still be in the commit queue.
+            let synced = self.coordinator.replica.disk.synced();
+            self.in_flight.push(Box::pin(async move {
+                (target, if synced.done().await.is_ok() { fetched } else { FetchOutcome::Refused })
             }));
         } else {
-            self.count(who, fetched);
+            self.record_response(target, fetched);
         }
     }
 
-    /// Asks another owner instead of this one (instead of nobody: one more), or one in each of its sets if the partition moves;
-    /// where there is none left, a fallback in the seat of an owner that gave no answer.
-    fn ask_another(&mut self, silent: Option<NodeId>) -> bool {
-        let (asked, everywhere) = self.ask_next_owners(silent);
-        match everywhere {
-            true => asked,
-            false => self.ask_fallback() || asked,
+    /// Queries a replacement for the owner `silent`, or one extra owner if it is `None`. During a
+    /// move this applies to each owner set. If no owner remains, queries a fallback for a vacant
+    /// slot.
+    fn query_replacement(&mut self, silent: Option<NodeId>) -> bool {
+        let (has_queried, covers_all_sets) = self.query_next_owners(silent);
+        match covers_all_sets {
+            true => has_queried,
+            false => self.query_fallback() || has_queried,
         }
     }
 
-    /// Whether anybody was asked, and whether that is somebody for every set.
-    fn ask_next_owners(&mut self, silent: Option<NodeId>) -> (bool, bool) {
-        let (next, everywhere) =
-            replica_selection::instead_of(&mut self.reserve, &self.sets, silent);
-        let asked = !next.is_empty();
+    /// Queries the next owners. Returns whether any was queried, and whether every affected set got
+    /// one.
+    fn query_next_owners(&mut self, silent: Option<NodeId>) -> (bool, bool) {
+        let (next, covers_all_sets) =
+            replica_selection::select_replacements(&mut self.reserve, &self.sets, silent);
+        let has_queried = !next.is_empty();
         for owner in next {
-            self.ask(Who::Owner(owner));
+            self.query(ReadTarget::Owner(owner));
         }
-        (asked, everywhere)
+        (has_queried, covers_all_sets)
     }
 
-    /// All owners have answered, and the session has seen more: what is missing may be a hint that a fallback holds.
-    fn ask_for_more(&mut self) -> bool {
-        if self.tally.is_pending() || !self.vacant.is_empty() {
+    /// Queries another fallback when the owners' responses do not cover the session's context. The
+    /// missing write may be in a hint.
+    fn query_extra_fallback(&mut self) -> bool {
+        if self.tally.is_pending() || !self.vacant_slots.is_empty() {
             return false;
         }
-        let Some(fallback) = self.stand_ins.next(&self.coordinator.cluster) else { return false };
-        let owner = self.place.first_owner();
+        let Some(fallback) = self.fallbacks.next(&self.coordinator.cluster) else { return false };
+        let owner = self.route.first_owner();
         self.report_fallback(fallback, owner);
-        self.ask(Who::StandIn(fallback, owner));
+        self.query(ReadTarget::Fallback(fallback, owner));
         true
     }
 
     fn report_fallback(&mut self, fallback: NodeId, owner: NodeId) {
         self.reports.push(ReplicaReport {
             node: fallback.0,
-            stands_in_for: Some(owner.0),
-            outcome: Did::NotAsked,
+            fallback_for: Some(owner.0),
+            outcome: ReplicaOutcome::NotContacted,
             micros: 0,
         });
     }
 
-    fn ask_fallback(&mut self) -> bool {
-        let Some(owner) = self.vacant.pop_front() else { return false };
-        let Some(fallback) = self.stand_ins.next(&self.coordinator.cluster) else {
-            self.vacant.push_front(owner);
-            for owner in std::mem::take(&mut self.vacant) {
+    fn query_fallback(&mut self) -> bool {
+        let Some(owner) = self.vacant_slots.pop_front() else { return false };
+        let Some(fallback) = self.fallbacks.next(&self.coordinator.cluster) else {
+            self.vacant_slots.push_front(owner);
+            for owner in std::mem::take(&mut self.vacant_slots) {
                 let mut reports = self.reports.iter();
-                let asked = |report: &ReplicaReport| report.stands_in_for == Some(owner.0);
-                if !reports.any(|report| asked(report) && is_open(report.outcome)) {
-                    self.tally.add_stand_in(owner, Vote::Refused);
+                let is_for_owner = |report: &ReplicaReport| report.fallback_for == Some(owner.0);
+                if !reports.any(|report| is_for_owner(report) && may_still_respond(report.outcome))
+                {
+                    self.tally.add_fallback(owner, ReplicaVote::Refused);
                 }
             }
             return false;
         };
         self.report_fallback(fallback, owner);
-        self.ask(Who::StandIn(fallback, owner));
+        self.query(ReadTarget::Fallback(fallback, owner));
         true
     }
 
-    /// Nobody waits any longer for those alone who have been asked and are silent. Their answers still count.
-    fn give_up_the_silent(&mut self) {
-        let pending = self.reports.iter_mut().filter(|report| report.outcome == Did::Pending);
+    /// Queries replacements for all replicas that have not responded yet. Their late responses
+    /// still count.
+    fn replace_unresponsive(&mut self) {
+        let pending =
+            self.reports.iter_mut().filter(|report| report.outcome == ReplicaOutcome::Pending);
         let mut silent = Vec::new();
         for report in pending {
-            report.outcome = Did::Silent;
-            self.coordinator.traces.note_with(self.due, Deed::GivenUp, NodeId(report.node));
-            self.coordinator.cluster.failure_detector.silent(NodeId(report.node));
-            silent.push(NodeId(report.stands_in_for.unwrap_or(report.node)));
+            report.outcome = ReplicaOutcome::Silent;
+            self.coordinator.traces.record_with_peer(
+                self.ctx,
+                TraceEvent::StoppedWaiting,
+                NodeId(report.node),
+            );
+            self.coordinator.cluster.failure_detector.mark_unresponsive(NodeId(report.node));
+            silent.push(NodeId(report.fallback_for.unwrap_or(report.node)));
         }
-        self.vacant.extend(&silent);
+        self.vacant_slots.extend(&silent);
         for owner in silent {
-            self.ask_another(Some(owner));
+            self.query_replacement(Some(owner));
         }
     }
 
-    fn count(&mut self, who: Who, fetched: Fetched) {
-        if who.node() != self.coordinator.cluster.id {
-            let deed = match fetched {
-                Fetched::State(_) => Deed::Answered,
-                Fetched::InDoubt(..)
-                | Fetched::Nothing
-                | Fetched::Corrupt
-                | Fetched::Down
-                | Fetched::Refused
-                | Fetched::TooLarge(_)
-                | Fetched::Stale => Deed::Refused,
+    fn record_response(&mut self, target: ReadTarget, fetched: FetchOutcome) {
+        if target.node() != self.coordinator.cluster.id {
+            let event = match fetched {
+                FetchOutcome::State(_) => TraceEvent::Answered,
+                FetchOutcome::Unverified(..)
+                | FetchOutcome::Nothing
+                | FetchOutcome::Corrupt
+                | FetchOutcome::Down
+                | FetchOutcome::Refused
+                | FetchOutcome::TooLarge(_)
+                | FetchOutcome::Stale => TraceEvent::Refused,
             };
-            self.coordinator.traces.note_with(self.due, deed, who.node());
+            self.coordinator.traces.record_with_peer(self.ctx, event, target.node());
         }
         match fetched {
-            Fetched::State(state) => {
-                self.note(who, Did::Current); // or behind, which is seen when all are joined
-                self.learn(&state);
-                self.answers.push((who, state));
-                match who {
-                    Who::Owner(owner) => self.tally.add(owner, Vote::Durable),
-                    Who::StandIn(_, owner) => self.tally.add_stand_in(owner, Vote::Durable),
+            FetchOutcome::State(state) => {
+                // Changed to `Behind` after the join if the state is stale.
+                self.update_report(target, ReplicaOutcome::Current);
+                self.merge_context(&state);
+                self.responses.push((target, state));
+                match target {
+                    ReadTarget::Owner(owner) => self.tally.add(owner, ReplicaVote::Durable),
+                    ReadTarget::Fallback(_, owner) => {
+                        self.tally.add_fallback(owner, ReplicaVote::Durable)
+                    }
                 };
             }
-            Fetched::InDoubt(state, _) if mutation::is_on(Mutation::CountDoubt) => {
-                self.count(who, Fetched::State(state));
+            FetchOutcome::Unverified(state, _) if mutation::is_on(Mutation::CountUnverified) => {
+                self.record_response(target, FetchOutcome::State(state));
             }
-            Fetched::InDoubt(state, Doubt::Partial) => {
-                let fetched = match self.place.meets_only_majorities(&self.reader.quorum) {
-                    true => Fetched::State(state),
-                    false => Fetched::InDoubt(state, Doubt::Unheard),
+            FetchOutcome::Unverified(state, RecoveryStatus::Partial) => {
+                let fetched = match self.route.meets_only_majorities(&self.options.quorum) {
+                    true => FetchOutcome::State(state),
+                    false => FetchOutcome::Unverified(state, RecoveryStatus::Unconfirmed),
                 };
-                self.count(who, fetched);
+                self.record_response(target, fetched);
             }
-            Fetched::InDoubt(state, Doubt::Unheard) if self.reader.quorum.sloppy() => {
-                self.note(who, Did::Current);
-                self.learn(&state);
-                self.answers.push((who, state));
-                self.unheard.push(who.node());
-                let (Who::Owner(owner) | Who::StandIn(_, owner)) = who;
-                self.tally.add_stand_in(owner, Vote::Durable);
+            FetchOutcome::Unverified(state, RecoveryStatus::Unconfirmed)
+                if self.options.quorum.sloppy() =>
+            {
+                self.update_report(target, ReplicaOutcome::Current);
+                self.merge_context(&state);
+                self.responses.push((target, state));
+                self.unconfirmed.push(target.node());
+                let (ReadTarget::Owner(owner) | ReadTarget::Fallback(_, owner)) = target;
+                self.tally.add_fallback(owner, ReplicaVote::Durable);
             }
-            Fetched::InDoubt(state, doubt) => {
-                self.damaged |= doubt == Doubt::Damaged;
-                if doubt == Doubt::Unheard {
-                    self.unheard.push(who.node());
+            FetchOutcome::Unverified(state, recovery_status) => {
+                self.damaged |= recovery_status == RecoveryStatus::Corrupt;
+                if recovery_status == RecoveryStatus::Unconfirmed {
+                    self.unconfirmed.push(target.node());
                 }
-                self.learn(&state);
-                self.answers.push((who, state));
-                self.refused(who, Did::InDoubt);
+                self.merge_context(&state);
+                self.responses.push((target, state));
+                self.record_refusal(target, ReplicaOutcome::Unverified);
             }
-            Fetched::TooLarge(bytes) => self.too_large = self.too_large.max(bytes),
-            Fetched::Nothing => self.refused(who, Did::KnowsNothing),
-            Fetched::Corrupt => {
+            FetchOutcome::TooLarge(bytes) => self.too_large = self.too_large.max(bytes),
+            FetchOutcome::Nothing => self.record_refusal(target, ReplicaOutcome::NoData),
+            FetchOutcome::Corrupt => {
                 self.damaged = true;
-                self.refused(who, Did::Corrupt);
+                self.record_refusal(target, ReplicaOutcome::Corrupt);
             }
-            Fetched::Down => self.refused(who, Did::Down),
-            Fetched::Refused => self.refused(who, Did::Refused),
-            Fetched::Stale if self.is_stale() => self.note(who, Did::Refused), // the plan is over
-            Fetched::Stale => {
-                self.left_behind = true;
-                self.refused(who, Did::Refused);
+            FetchOutcome::Down => self.record_refusal(target, ReplicaOutcome::Down),
+            FetchOutcome::Refused => self.record_refusal(target, ReplicaOutcome::Refused),
+            // The read will be replanned.
+            FetchOutcome::Stale if self.is_stale() => {
+                self.update_report(target, ReplicaOutcome::Refused)
+            }
+            FetchOutcome::Stale => {
+                self.has_stale_view = true;
+                self.record_refusal(target, ReplicaOutcome::Refused);
             }
         }
     }
 
-    /// What an answer knows, if that matters.
-    fn learn(&mut self, answer: &Answer) {
-        if self.reader.to_know.is_empty() {
+    /// Adds a response's context to `known_context` if the read has a required context.
+    fn merge_context(&mut self, response: &ReplicaState) {
+        if self.options.required_context.is_empty() {
             return;
         }
-        self.known.join(answer.floor.context());
-        if let Some(state) = self.coordinator.replica.decoded(self.place.bucket, &answer.state) {
-            self.known.join(state.context());
+        self.known_context.join(response.watermark.context());
+        if let Some(state) =
+            self.coordinator.replica.decode_state(self.route.bucket, &response.state)
+        {
+            self.known_context.join(state.context());
         }
     }
 
-    fn refused(&mut self, who: Who, outcome: Did) {
-        let given_up = self.outcome_of(who) == Some(Did::Silent);
-        self.note(who, outcome);
-        match who {
-            Who::Owner(owner) => {
-                self.tally.add(owner, Vote::Refused);
+    fn record_refusal(&mut self, target: ReadTarget, outcome: ReplicaOutcome) {
+        let given_up = self.outcome_of(target) == Some(ReplicaOutcome::Silent);
+        self.update_report(target, outcome);
+        match target {
+            ReadTarget::Owner(owner) => {
+                self.tally.add(owner, ReplicaVote::Refused);
                 if !given_up {
-                    self.vacant.push_back(owner);
+                    self.vacant_slots.push_back(owner);
                 }
             }
-            // the next one before the seats that wait: its owner has waited longest
-            Who::StandIn(_, owner) => self.vacant.push_front(owner),
+            // Fill this slot before the others, because it has been vacant longest.
+            ReadTarget::Fallback(_, owner) => self.vacant_slots.push_front(owner),
         }
-        if !given_up || matches!(who, Who::StandIn(..)) {
-            let (Who::Owner(owner) | Who::StandIn(_, owner)) = who;
-            self.ask_another(Some(owner)); // for an owner that was given up somebody was asked already
+        if !given_up || matches!(target, ReadTarget::Fallback(..)) {
+            let (ReadTarget::Owner(owner) | ReadTarget::Fallback(_, owner)) = target;
+            self.query_replacement(Some(owner)); // An owner that timed out already has a replacement.
         }
     }
 
-    fn outcome_of(&self, who: Who) -> Option<Did> {
-        let report = self.reports.iter().find(|report| report.node == who.node().0);
+    fn outcome_of(&self, target: ReadTarget) -> Option<ReplicaOutcome> {
+        let report = self.reports.iter().find(|report| report.node == target.node().0);
         report.map(|report| report.outcome)
     }
 
-    fn note(&mut self, who: Who, outcome: Did) {
+    fn update_report(&mut self, target: ReadTarget, outcome: ReplicaOutcome) {
         let micros = micros(self.started, self.coordinator.clock.now());
-        if let Some(report) = self.reports.iter_mut().find(|report| report.node == who.node().0) {
+        if let Some(report) = self.reports.iter_mut().find(|report| report.node == target.node().0)
+        {
             report.outcome = outcome;
             report.micros = micros;
         }
     }
 }
 
-/// Canonical bytes; none for a key nobody has heard of.
-fn encoded(state: &State) -> Bytes {
+/// Returns the canonical encoding of a state, or empty bytes for a key with no record.
+fn encoded(state: &CrdtState) -> Bytes {
     if state.is_unknown() { Bytes::new() } else { Bytes::from(state.encode()) }
 }

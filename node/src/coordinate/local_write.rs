@@ -1,287 +1,322 @@
-//! The local step of a write, between two awaits: the *key's turn*.
+//! The local part of a write, which runs as a critical section without any await.
 //!
-//! The own copy is read, the change gets its event and is joined in, and the result is queued for the disk. Nobody else can
-//! read the copy in between. The own copy is the record of an owner, or the hint of a fallback that coordinates.
+//! It reads the local copy, assigns the change an event, joins it into the state and queues the
+//! result for disk. No other task can read the copy in between. The local copy is an owner's
+//! record, or the hint on a coordinating fallback.
 
 use atoll_antientropy::{
-    CausalPart, Context, DotNote, Event, Kind, Reading, Refused, Replica, SESSIONS_FREE, Stamp,
-    State,
+    CausalContext, CausalPart, ChangeError, CrdtState, DotEvent, DotNote, Kind, ReadValue,
+    SESSIONS_FREE, WatermarkedState, WriteStamp,
 };
 use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{
-    Ack, ErrorCode, Failure, Returned,
+    AckLevel, ErrorCode, Failure, ReturnedValue,
     limits::{SIBLINGS_MAX, STATE_BYTES_MAX},
 };
 
 use super::{
     read_before_write::PriorRead,
     session_quota::SESSIONS_PER_USER,
-    write::{Change, Planned},
+    write::{PendingWrite, PlannedWrite},
 };
 use crate::{
     membership::startup,
     mutation::{self, Mutation},
     replica::{
-        self, Before, fence,
-        floors::{self, KeyFloor},
+        self, PriorCopy, fence,
+        watermarks::{self, KeyWatermark},
     },
-    storage::{commit::Ticket, record::Note, summary::Summary},
+    storage::{commit::CommitTicket, record::LocalNote, summary::RecordSummary},
     threads::Scope,
 };
 
-/// In which capacity the coordinator keeps its own copy.
+/// The role in which the coordinator stores its local copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Seat {
-    /// In its own record of the key.
+pub(super) enum ReplicaSlot {
+    /// As an owner, in its own record of the key.
     Owner,
-    /// In its hint for this owner. Always the first one's: the note of the own last event lies beside one row then.
-    StandsInFor(NodeId),
+    /// As a fallback, in its hint for this owner. This is always the first owner, so that the dot
+    /// note of the coordinator's last event is stored in a single row.
+    FallbackFor(NodeId),
 }
 
-impl Seat {
-    /// The owner for whom the vote counts.
-    pub(super) fn of(self, me: NodeId) -> NodeId {
+impl ReplicaSlot {
+    /// Returns the owner that the acknowledgement counts for.
+    pub(super) fn owner(self, local_id: NodeId) -> NodeId {
         match self {
-            Seat::Owner => me,
-            Seat::StandsInFor(owner) => owner,
+            ReplicaSlot::Owner => local_id,
+            ReplicaSlot::FallbackFor(owner) => owner,
         }
     }
 }
 
-/// What came of the key's turn.
-pub(super) struct Turn {
-    pub(super) event: Event,
-    /// What goes to the other owners: the change, or all that is known here.
-    pub(super) delta: Replica,
-    pub(super) on_disk: Ticket,
-    pub(super) returned: Returned,
+/// The result of applying a write locally.
+pub(super) struct LocalWrite {
+    pub(super) event: DotEvent,
+    /// The state sent to the other owners: the change alone, or the full local state.
+    pub(super) delta: WatermarkedState,
+    pub(super) on_disk: CommitTicket,
+    pub(super) returned: ReturnedValue,
 }
 
-/// How large the own copy was before the change. A key that is over a limit already may become smaller, or stay as it is.
-struct Size {
+/// The size of the local copy before the change. A key that already exceeds a limit may shrink or
+/// stay the same size.
+struct RecordSize {
     bytes: usize,
     siblings: usize,
     elements: usize,
 }
 
-impl Planned<'_> {
-    /// Waits for counters, but not longer than the request has time: past that nothing may be begun.
-    pub(super) async fn lease(&self) -> Result<(), Failure> {
-        let (waiting, partition) =
-            (self.coordinator.replica.lifecycle.clone(), self.place.partition);
-        let mut ready = Box::pin(async move { waiting.life().leases.ready(partition).await });
-        match tokio::time::timeout_at(self.due.deadline, &mut ready).await {
-            Ok(leased) => leased.map_err(|error| replica::stopping(&error)),
+impl PlannedWrite<'_> {
+    /// Waits until a counter reservation is available. Fails at the deadline, after which the write
+    /// must not start.
+    pub(super) async fn reserve_counters(&self) -> Result<(), Failure> {
+        let (lifecycle, partition) =
+            (self.coordinator.replica.lifecycle.clone(), self.route.partition);
+        let mut ready =
+            Box::pin(
+                async move { lifecycle.incarnation_state().reservations.ready(partition).await },
+            );
+        match tokio::time::timeout_at(self.ctx.deadline, &mut ready).await {
+            Ok(leased) => leased.map_err(|error| replica::storage_failure(&error)),
             Err(_) => {
-                // whoever comes next finds it leased
+                // Finish the reservation in the background for the next request.
                 self.coordinator
                     .tasks
-                    .spawn_in(self.place.scope(), async move { drop(ready.await) });
-                let detail = "the disk was slower than the request's time, nothing was begun";
+                    .spawn_in(self.route.scope(), async move { drop(ready.await) });
+                let detail = "timed out waiting for the disk; the write was not started";
                 Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
             }
         }
     }
 
-    /// What the coordinator's own copy knows.
-    pub(super) fn own_context(&self) -> Result<Context, Failure> {
-        match self.coordinator.replica.disk.outline(&self.place.row) {
-            Some(own) if self.seat == Seat::Owner => Ok(own.part.context().clone()),
+    /// Returns the causal context of the local copy.
+    pub(super) fn local_context(&self) -> Result<CausalContext, Failure> {
+        match self.coordinator.replica.disk.causal_summary(&self.route.row) {
+            Some(own) if self.slot == ReplicaSlot::Owner => Ok(own.part.context().clone()),
             _ => Ok(self
-                .own_copy(|_| None)?
-                .map_or_else(Context::new, |own| own.state.context().clone())),
+                .read_local_copy(|_| None)?
+                .map_or_else(CausalContext::new, |own| own.state.context().clone())),
         }
     }
 
-    /// The floor of the own copy. A hint has none.
-    pub(super) fn own_floor(&self) -> KeyFloor {
-        match self.seat {
-            Seat::Owner => KeyFloor::of(&self.coordinator.replica, &self.place.row),
-            Seat::StandsInFor(_) => KeyFloor::default(),
+    /// Returns the GC watermark of the local copy. A hint has none.
+    pub(super) fn local_watermark(&self) -> KeyWatermark {
+        match self.slot {
+            ReplicaSlot::Owner => KeyWatermark::for_row(&self.coordinator.replica, &self.route.row),
+            ReplicaSlot::FallbackFor(_) => KeyWatermark::default(),
         }
     }
 
-    /// The coordinator's own copy before the change. It is read only if its causal part is not `enough`.
-    fn own_copy(
+    /// Returns the local copy before the change. Reads the full record only if `enough` cannot
+    /// build a state from its causal part.
+    fn read_local_copy(
         &self,
-        enough: impl FnOnce(CausalPart) -> Option<State>,
-    ) -> Result<Option<Before>, Failure> {
-        let (coordinator, row) = (self.coordinator, &self.place.row);
-        let copy = match self.seat {
-            Seat::Owner => replica::before(&coordinator.replica, row, enough),
-            Seat::StandsInFor(owner) => {
-                coordinator.replica.hints.read(owner, row).map(|own| own.record().map(Before::from))
-            }
+        enough: impl FnOnce(CausalPart) -> Option<CrdtState>,
+    ) -> Result<Option<PriorCopy>, Failure> {
+        let (coordinator, row) = (self.coordinator, &self.route.row);
+        let copy = match self.slot {
+            ReplicaSlot::Owner => replica::read_prior(&coordinator.replica, row, enough),
+            ReplicaSlot::FallbackFor(owner) => coordinator
+                .replica
+                .hints
+                .read(owner, row)
+                .map(|own| own.record().map(PriorCopy::from)),
         };
-        copy.map_err(|error| replica::stopping(&error))
+        copy.map_err(|error| replica::storage_failure(&error))
     }
 
-    /// The coordinator's own copy, as far as this change needs it.
-    pub(super) fn copy_to_change(&self, prior: &PriorRead) -> Result<Option<Before>, Failure> {
-        self.own_copy(|part| match prior.others {
-            Some(_) => None, // what others hold is joined first
+    /// Returns as much of the local copy as this change needs.
+    pub(super) fn read_for_change(&self, prior: &PriorRead) -> Result<Option<PriorCopy>, Failure> {
+        self.read_local_copy(|part| match prior.others {
+            Some(_) => None, // The other replicas' state must be joined with the full record.
             None => {
-                part.for_change(&self.change.operation, prior.seen.as_ref(), self.due.operation)
+                part.for_change(&self.change.operation, prior.seen.as_ref(), self.ctx.operation)
             }
         })
     }
 
-    /// The key's turn: no await in here, so no other step reads the record between our read and our write.
-    /// (`too_early` is a deliberate bug's: see [`Mutation::DotOutsideTurn`](crate::mutation::Mutation::DotOutsideTurn).)
-    pub(super) fn take_turn(
+    /// Applies the write locally. Contains no await, so no other task can read the record between
+    /// this read and this write. `premature_read` is used only by
+    /// [`Mutation::DotOutsideCriticalSection`](crate::mutation::Mutation::DotOutsideCriticalSection).
+    pub(super) fn apply_locally(
         &self,
         prior: PriorRead,
-        too_early: Option<Option<Before>>,
-    ) -> Result<Turn, Failure> {
-        self.may_begin()?;
-        let own = match too_early {
+        premature_read: Option<Option<PriorCopy>>,
+    ) -> Result<LocalWrite, Failure> {
+        self.check_preconditions()?;
+        let own = match premature_read {
             Some(own) => own,
-            None => self.copy_to_change(&prior)?,
+            None => self.read_for_change(&prior)?,
         };
         let (note, summary, bytes, state) = match own {
-            None => (None, None, 0, State::unknown(self.place.kind)),
-            Some(Before { note, state, summary, bytes }) => (note, Some(summary), bytes, state),
+            None => (None, None, 0, CrdtState::unknown(self.route.kind)),
+            Some(PriorCopy { note, state, summary, bytes }) => (note, Some(summary), bytes, state),
         };
-        let mut before = Size { bytes, siblings: state.siblings(), elements: state.elements() };
+        let mut before =
+            RecordSize { bytes, siblings: state.siblings(), elements: state.elements() };
         let must_read = prior.others.is_none() && self.returns_damaged_copy();
         let own = match prior.others {
             Some(others) => {
-                let joined = self.own_floor().join(state, others)?;
+                let joined = self.local_watermark().join(state, others)?;
                 before.bytes = joined.state.encode().len();
                 joined
             }
-            None => Replica { state, floor: self.own_floor().held },
+            None => WatermarkedState { state, watermark: self.local_watermark().current },
         };
-        if must_read || !own.knows(&prior.to_know) {
-            let detail = "the record was found to be damaged; others are asked for what it held";
-            return Err(Failure::refused(ErrorCode::StaleView, detail)); // planned again
+        if must_read || !own.knows(&prior.required_context) {
+            let detail =
+                "the local record is corrupt; retrying with the state of the other replicas";
+            return Err(Failure::refused(ErrorCode::StaleView, detail)); // The write is replanned.
         }
-        let Replica { mut state, floor } = own;
-        self.takes_sessions(&state)?;
+        let WatermarkedState { mut state, watermark } = own;
+        self.check_session_quota(&state)?;
         let (event, note) =
-            self.next_event(note.as_ref().and_then(Note::dot), &state, prior.seen.as_ref())?;
-        // a change that is refused from here on leaves its counter unused: nothing carries it
-        let seen = prior.seen.map(|seen| floor.without_collected(seen, &state));
+            self.next_event(note.as_ref().and_then(LocalNote::dot), &state, prior.seen.as_ref())?;
+        // If the change is rejected after this point, its counter is simply never used.
+        let seen = prior.seen.map(|seen| watermark.without_collected(seen, &state));
         let delta = self.delta(&state, seen.as_ref(), event)?;
         let read_at_ms = self.change.request.returning.then(|| self.coordinator.clock.wall_ms());
-        let shown = read_at_ms.map(|now_ms| (state.read(now_ms), now_ms));
+        let value_before = read_at_ms.map(|now_ms| (state.read(now_ms), now_ms));
         state.join(delta.clone());
-        let returned = shown.map(|(before, now_ms)| returned(&before, &state.read(now_ms)));
+        let returned =
+            value_before.map(|(before, now_ms)| build_returned(&before, &state.read(now_ms)));
         self.check_limits(&before, &state)?;
         let on_disk = self.queue(&note, summary, &state)?;
-        // a reader that is shown the change at an owner is to be shown there, too, what its writer's session had seen before
-        // and expiry covers what the living siblings had replaced, so these must come with it
+        // A replica that has the change must also have everything the writer's session observed
+        // before it. An expiry also covers the values that live siblings replaced, so those
+        // siblings must be included.
         let is_enough = delta.context().covers(&prior.after) && self.change.expired_by_ms.is_none();
-        let delta = if is_enough { delta.into() } else { Replica { state, floor } };
-        Ok(Turn { event, delta, on_disk, returned: returned.unwrap_or_default() })
+        let delta = if is_enough { delta.into() } else { WatermarkedState { state, watermark } };
+        Ok(LocalWrite { event, delta, on_disk, returned: returned.unwrap_or_default() })
     }
 
-    /// Whether the change may still be made here: much may have happened while we waited for counters.
-    fn may_begin(&self) -> Result<(), Failure> {
-        // what is not ours any more must not get an event here
-        fence::of_own(&self.coordinator.cluster, self.place.partition, self.place.epoch())?;
-        self.coordinator.replica.buckets.living(self.place.bucket)?; // and what was dropped gets none at all
-        // an event that only the others keep could be claimed, and so erased, by our next one after an orderly stop
-        self.coordinator.replica.takes_change(self.change.operation.only_removes())
+    /// Rechecks that the change may be applied here, as the state may have changed while waiting
+    /// for counters.
+    fn check_preconditions(&self) -> Result<(), Failure> {
+        // Do not create an event for a partition that this node no longer owns.
+        fence::check_local_plan(
+            &self.coordinator.cluster,
+            self.route.partition,
+            self.route.epoch(),
+        )?;
+        self.coordinator.replica.buckets.active(self.route.bucket)?; // Nor for a dropped bucket.
+        // If only other replicas stored the event, this node's next event after a clean shutdown
+        // could cover and thereby erase it.
+        self.coordinator.replica.check_change_allowed(self.change.operation.only_removes())
     }
 
-    /// Whether its user may begin the sessions that the change would begin in a crowded counter.
-    fn takes_sessions(&self, state: &State) -> Result<(), Failure> {
+    /// Checks the user's quota for the sessions that this change would add to a nearly full
+    /// counter.
+    fn check_session_quota(&self, state: &CrdtState) -> Result<(), Failure> {
         let (coordinator, user) = (self.coordinator, self.change.request.user);
-        let scarce = state.scarce_sessions(&self.change.operation);
+        let scarce = state.reserved_sessions_needed(&self.change.operation);
         if scarce == 0
             || user == 0
-            || coordinator.session_quotas.take(user, &self.place.row, scarce)
+            || coordinator.session_quotas.take(user, &self.route.row, scarce)
         {
             return Ok(());
         }
         let detail = format!(
-            "the counter has more than {SESSIONS_FREE} sessions and numbered increments, and of the last ones each user may begin \
-             {SESSIONS_PER_USER}; count without a number"
+            "the counter has more than {SESSIONS_FREE} sessions and numbered increments, \
+                 beyond which each user may start at most {SESSIONS_PER_USER}; increment without \
+                 a sequence number"
         );
         Err(Failure::refused(ErrorCode::TooManySessions, detail))
     }
 
-    /// The event of the change, and the note to keep beside it.
+    /// Returns the event for the change and the dot note to store with it.
     ///
-    /// If somebody knows it already, this directory is older than its incarnation: whoever remembers the first use of a dot drops
-    /// the second without a word. Then the node goes on under a new one.
+    /// If the dot is already known, the data directory was rolled back within its incarnation. A
+    /// replica that has seen the first use of a dot would silently drop the second, so the node
+    /// starts a new incarnation.
     fn next_event(
         &self,
         note: Option<&DotNote>,
-        state: &State,
-        seen: Option<&Context>,
-    ) -> Result<(Event, DotNote), Failure> {
-        let (coordinator, partition) = (self.coordinator, self.place.partition);
-        let Some(counter) = coordinator.replica.lifecycle.life().leases.take(partition) else {
-            return Err(replica::overloaded()); // 65,536 others were faster since we looked
+        state: &CrdtState,
+        seen: Option<&CausalContext>,
+    ) -> Result<(DotEvent, DotNote), Failure> {
+        let (coordinator, partition) = (self.coordinator, self.route.partition);
+        let Some(counter) =
+            coordinator.replica.lifecycle.incarnation_state().reservations.take(partition)
+        else {
+            // Other writes used up all 65,536 reserved counters since the check.
+            return Err(replica::overloaded());
         };
         let (mut event, note) =
-            coordinator.replica.lifecycle.standing(partition).event(note, counter);
+            coordinator.replica.lifecycle.actor_state(partition).event(note, counter);
         if mutation::is_on(Mutation::ExtendFromRecord) {
             let own = state.context().iter().filter(|known| known.actor == event.actor);
             event.after = own.last().map_or(0, |known| known.hi);
         }
-        let known = |context: &Context| context.contains(&event.dot());
+        let known = |context: &CausalContext| context.contains(&event.dot());
         let is_known_here = known(state.context())
-            || floors::is_fenced(&coordinator.replica, &self.place.row, &event.dot());
+            || watermarks::is_fenced(&coordinator.replica, &self.route.row, &event.dot());
         if !is_known_here && !seen.is_some_and(known) {
             return Ok((event, note));
         }
-        let why = format!("{} was given out before", event.dot());
-        // this ends the key's turn, and another key may be first
+        let reason = format!("dot {} was already assigned", event.dot());
+        // This leaves the critical section, so a write to another key may renew the incarnation
+        // first.
         let renewed =
             Scope::Node.run(|| match coordinator.replica.lifecycle.actor() == Some(event.actor) {
-                true => startup::begin_anew(&coordinator.replica, &why).map(drop),
+                true => startup::start_new_incarnation(&coordinator.replica, &reason).map(drop),
                 false => Ok(()),
             });
-        renewed.map_err(|error| replica::stopping(&error))?;
+        renewed.map_err(|error| replica::storage_failure(&error))?;
         Err(match is_known_here {
-            true => Failure::refused(ErrorCode::StaleView, why), // planned again, and then as somebody new
+            // The write is replanned under the new incarnation.
+            true => Failure::refused(ErrorCode::StaleView, reason),
             false => Failure::refused(
                 ErrorCode::ContextMalformed,
                 format!(
-                    "the context knows of a change that {} has not made: it was given out before data were restored. Read the \
-                     key again, and put with the context that comes with it",
+                    "the context contains a change that {} has not made, because it was \
+                         issued before data was restored. Read the key again and write with the \
+                         new context",
                     coordinator.cluster.id
                 ),
             ),
         })
     }
 
-    /// What the change makes of the state: to be joined here and at every other owner.
-    fn delta(&self, state: &State, seen: Option<&Context>, event: Event) -> Result<State, Failure> {
+    /// Returns the delta for the change, to be joined locally and on every other owner.
+    fn delta(
+        &self,
+        state: &CrdtState,
+        seen: Option<&CausalContext>,
+        event: DotEvent,
+    ) -> Result<CrdtState, Failure> {
         if let Some(wall_ms) = self.change.expired_by_ms {
-            let nothing = || Failure::refused(ErrorCode::NothingThere, "no value has expired");
+            let nothing = || Failure::refused(ErrorCode::NothingToDelete, "no value has expired");
             return match mutation::is_on(Mutation::ExpireAll) && state.kind() == Kind::Register {
-                true => Ok(State::delete(state.context(), event)),
+                true => Ok(CrdtState::delete(state.context(), event)),
                 false => state.expire(wall_ms, &event).ok_or_else(nothing),
             };
         }
         let wall_ms = self.coordinator.clock.wall_ms();
         let at = self.coordinator.cluster.hybrid_clock.stamp(wall_ms);
-        let stamp = Stamp { event, at, wall_ms, operation: self.due.operation };
+        let stamp = WriteStamp { event, at, wall_ms, operation: self.ctx.operation };
         let operation = &self.change.operation;
         mutation::wrong_delta(state, operation, seen, &stamp)
             .unwrap_or_else(|| state.change(operation, seen, &stamp))
-            .map_err(refused)
+            .map_err(refusal_to_failure)
     }
 
-    fn check_limits(&self, before: &Size, after: &State) -> Result<(), Failure> {
+    fn check_limits(&self, before: &RecordSize, after: &CrdtState) -> Result<(), Failure> {
         if after.siblings() > SIBLINGS_MAX.max(before.siblings) {
             let detail = format!(
-                "the key has {} siblings, at most {SIBLINGS_MAX} are kept, and the context does not replace enough of them; read \
-                 the key and put with that context",
+                "the key has {} siblings (limit {SIBLINGS_MAX}) and the context does not \
+                     replace enough of them; read the key and put with the returned context",
                 before.siblings
             );
             return Err(Failure::refused(ErrorCode::TooManySiblings, detail));
         }
-        let definition = self.place.definition();
+        let definition = self.route.definition();
         let elements_max = definition.properties.elements_max();
         if after.elements() > elements_max.max(before.elements) {
             let detail = format!(
-                "it would have {} elements, and in the bucket `{}` there may be {elements_max}; remove some, or spread them over \
-                 several keys",
+                "the value would have {} elements, but bucket `{}` allows at most \
+                     {elements_max}; remove some or spread them over several keys",
                 after.elements(),
                 definition.name
             );
@@ -290,89 +325,96 @@ impl Planned<'_> {
         check_size(after, before.bytes, self.change)
     }
 
-    /// Queues the own copy for the disk. From here on every read sees it.
+    /// Queues the local copy for disk. All subsequent reads see it.
     fn queue(
         &self,
         note: &DotNote,
-        summary: Option<Summary>,
-        state: &State,
-    ) -> Result<Ticket, Failure> {
-        let (coordinator, row) = (self.coordinator, &self.place.row);
-        match self.seat {
-            Seat::Owner => {
-                let ack = own_ack(&self.quorum);
+        summary: Option<RecordSummary>,
+        state: &CrdtState,
+    ) -> Result<CommitTicket, Failure> {
+        let (coordinator, row) = (self.coordinator, &self.route.row);
+        match self.slot {
+            ReplicaSlot::Owner => {
+                let ack = local_ack(&self.quorum);
                 Ok(replica::store(
                     &coordinator.replica,
                     row,
-                    Some(&Note::Dot(*note)),
+                    Some(&LocalNote::Dot(*note)),
                     summary,
                     state,
                     ack,
                 ))
             }
-            Seat::StandsInFor(owner) => {
-                let kept =
-                    coordinator.replica.hints.put(owner, row, Some(&Note::Dot(*note)), state);
-                let kept = kept.map_err(|error| replica::stopping(&error))?;
-                kept.ok_or_else(|| replica::hints_full(&coordinator.cluster, owner))
+            ReplicaSlot::FallbackFor(owner) => {
+                let commit =
+                    coordinator.replica.hints.put(owner, row, Some(&LocalNote::Dot(*note)), state);
+                let commit = commit.map_err(|error| replica::storage_failure(&error))?;
+                commit.ok_or_else(|| replica::hints_full(&coordinator.cluster, owner))
             }
         }
     }
 }
 
-/// What a write returns to a client that asked for the reading after it.
-fn returned(before: &Reading, after: &Reading) -> Returned {
-    let count = |elements| u32::try_from(elements).expect("a state is below 4 GiB");
-    Returned {
+/// Builds the result for a client that requested the value after the write.
+fn build_returned(before: &ReadValue, after: &ReadValue) -> ReturnedValue {
+    let count = |elements| u32::try_from(elements).expect("a state is smaller than 4 GiB");
+    ReturnedValue {
         added: count(after.elements_not_in(before)),
         removed: count(before.elements_not_in(after)),
         reading: after.encode().into(),
     }
 }
 
-/// Whether the state after a change is small enough to be sent about. One that is too large already, because sides of a
-/// cluster were merged, may become smaller, or stay as it is.
-fn check_size(after: &State, bytes_before: usize, change: &Change) -> Result<(), Failure> {
+/// Checks that the state after a change is small enough to replicate. A state that is already too
+/// large, after a network partition healed, may shrink or stay the same size.
+fn check_size(
+    after: &CrdtState,
+    bytes_before: usize,
+    change: &PendingWrite,
+) -> Result<(), Failure> {
     if bytes_before + change.bytes() + METADATA_BYTES <= STATE_BYTES_MAX {
-        return Ok(()); // nearly always, and nothing had to be encoded
+        return Ok(()); // Common case; avoids encoding the state.
     }
     let bytes = after.encode().len();
     if bytes <= STATE_BYTES_MAX.max(bytes_before + EVENT_BYTES) {
         return Ok(());
     }
     let detail = format!(
-        "the key would hold {bytes} bytes in all, and at most {STATE_BYTES_MAX} are kept together; remove some of what it holds, \
-         replace siblings (read the key and put with that context), or spread them over several keys"
+        "the key would hold {bytes} bytes in total (limit {STATE_BYTES_MAX}); remove some \
+             data, replace siblings (read the key and put with the returned context), or spread \
+             the data over several keys"
     );
     Err(Failure::refused(ErrorCode::ValueTooLarge, detail))
 }
 
-/// More than a change adds beside the bytes of its operation: the dots of a thousand elements.
+/// Upper bound on the metadata that a change adds besides its operation: the dots of 1,000
+/// elements.
 const METADATA_BYTES: usize = 64 << 10;
 
-/// What an event itself may add to the context of a key.
+/// Upper bound on the bytes that one event adds to a key's context.
 const EVENT_BYTES: usize = 64;
 
-/// A change that the value itself does not allow.
-fn refused(refused: Refused) -> Failure {
-    let code = match refused {
-        Refused::WrongKind { .. } => ErrorCode::WrongKind,
-        Refused::TooManyElements { .. } | Refused::TooManyFields { .. } => {
+/// Converts a data type's rejection of a change into a request failure.
+fn refusal_to_failure(refusal: ChangeError) -> Failure {
+    let code = match refusal {
+        ChangeError::WrongKind { .. } => ErrorCode::WrongKind,
+        ChangeError::TooManyElements { .. } | ChangeError::TooManyFields { .. } => {
             ErrorCode::TooManyElements
         }
-        Refused::TooManySessions { .. } => ErrorCode::TooManySessions,
-        Refused::CounterOverflow => ErrorCode::CounterOverflow,
-        Refused::MaxKeepsItsValue => ErrorCode::KeepsItsValue,
-        Refused::NumberUsed
-        | Refused::TooDeep { .. }
-        | Refused::NameTooLong { .. }
-        | Refused::FieldTwice
-        | Refused::Nothing => ErrorCode::BadOperation,
+        ChangeError::TooManySessions { .. } => ErrorCode::TooManySessions,
+        ChangeError::CounterOverflow => ErrorCode::CounterOverflow,
+        ChangeError::MaxNotRemovable => ErrorCode::MaxCannotDecrease,
+        ChangeError::OperationIdReused
+        | ChangeError::TooDeep { .. }
+        | ChangeError::NameTooLong { .. }
+        | ChangeError::FieldTwice
+        | ChangeError::EmptyOperation => ErrorCode::BadOperation,
     };
-    Failure::refused(code, refused.to_string())
+    Failure::refused(code, refusal.to_string())
 }
 
-/// What the coordinator's own copy must be to count. It is the first to be fsynced if any shall be: that takes no message.
-pub(super) fn own_ack(quorum: &Quorum) -> Ack {
-    if quorum.dw() > 0 { Ack::Durable } else { Ack::Written }
+/// Returns the acknowledgement level required of the local copy. If any fsync is required, the
+/// local copy is fsynced, since that needs no message.
+pub(super) fn local_ack(quorum: &Quorum) -> AckLevel {
+    if quorum.dw() > 0 { AckLevel::Durable } else { AckLevel::Written }
 }

@@ -1,13 +1,14 @@
-//! Several keys in one request: each is written or read as if it had been asked for alone, and all at the same time.
+//! Multi-key requests. Each key is read or written as an independent request, all concurrently.
 //!
-//! Nothing ties them together. What is saved is the way: one frame from the client instead of many, and the frames to the other
-//! owners leave together.
+//! There is no atomicity across keys. Batching only saves network overhead: the client sends one
+//! frame, and the frames to the other owners are sent together.
 
 use std::sync::Arc;
 
 use atoll_transport::Caller;
 use atoll_wire::{
-    Ask, ErrorCode, Failure, Get, Many, ManyReply, One, Reply, Right, Write,
+    ErrorCode, Failure, GetRequest, KeyRequest, ManyItem, ManyReply, ManyRequest, Reply, Right,
+    WriteRequest,
     limits::{MANY_MAX, MANY_TAIL_BYTES_MAX},
 };
 use futures_util::future::join_all;
@@ -16,67 +17,72 @@ use super::{Coordinator, get::get, write::write};
 use crate::{
     replica::permissions,
     request::{
-        Due, failed,
-        trace::{Traced, Tracing},
+        RequestContext, failed,
+        trace::{TraceGuard, TraceHandle},
     },
 };
 
-/// Answers all of them, each with its own outcome.
+/// Executes all requests in the batch and returns a separate reply for each.
 pub(crate) async fn many(
     coordinator: &Arc<Coordinator>,
     caller: Caller,
-    many: Many,
-    due: Due,
+    many: ManyRequest,
+    ctx: RequestContext,
     trace: bool,
 ) -> Reply {
-    let Some(requests) = many.read() else {
-        let detail = format!("these bytes are no requests, or more than {MANY_MAX}");
+    let Some(requests) = many.decode_items() else {
+        let detail = format!("the batch is malformed or contains more than {MANY_MAX} requests");
         return failed(Failure::refused(ErrorCode::Malformed, detail));
     };
-    let may = |right| permissions::may(&coordinator.permissions, &caller, right, due.bucket);
+    let may =
+        |right| permissions::check_right(&coordinator.permissions, &caller, right, ctx.bucket);
     let (may_read, may_write) = (may(Right::Read), may(Right::Write));
-    let replies = join_all(requests.into_iter().map(|One { operation, ask }| {
-        let may = if matches!(ask, Ask::Write(_)) { &may_write } else { &may_read };
-        let refused = may.clone().err().map(failed);
-        let (coordinator, caller) = (coordinator.clone(), caller.clone());
-        let (Ask::Write(Write { key, .. }) | Ask::Get(Get { key, .. })) = &ask;
-        Box::pin(coordinator.cluster.scope_of(due.bucket, key).around(async move {
-            let tracing =
-                trace.then(|| Tracing::begin(&coordinator.traces, coordinator.clock.now()));
-            let traced = tracing.as_ref().map_or(Traced::No, Tracing::traced);
-            let due = Due { operation, traced, ..due };
-            let reply = match (refused, ask) {
-                (Some(refused), _) => refused,
-                (None, Ask::Write(change)) => {
-                    write(coordinator, permissions::of_user(&caller, change), due).await
+    let replies =
+        join_all(requests.into_iter().map(|ManyItem { operation, request }| {
+            let may = if matches!(request, KeyRequest::Write(_)) { &may_write } else { &may_read };
+            let refused = may.clone().err().map(failed);
+            let (coordinator, caller) = (coordinator.clone(), caller.clone());
+            let (KeyRequest::Write(WriteRequest { key, .. })
+            | KeyRequest::Get(GetRequest { key, .. })) = &request;
+            Box::pin(coordinator.cluster.scope_of(ctx.bucket, key).wrap(async move {
+                let tracing =
+                    trace.then(|| TraceGuard::begin(&coordinator.traces, coordinator.clock.now()));
+                let traced = tracing.as_ref().map_or(TraceHandle::Off, TraceGuard::traced);
+                let ctx = RequestContext { operation, traced, ..ctx };
+                let reply = match (refused, request) {
+                    (Some(refused), _) => refused,
+                    (None, KeyRequest::Write(change)) => {
+                        write(coordinator, permissions::with_user(&caller, change), ctx).await
+                    }
+                    (None, KeyRequest::Get(read)) => get(coordinator, read, ctx).await,
+                };
+                match tracing {
+                    Some(tracing) => tracing.end(reply),
+                    None => reply,
                 }
-                (None, Ask::Get(read)) => get(coordinator, read, due).await,
-            };
-            match tracing {
-                Some(tracing) => tracing.end(reply),
-                None => reply,
-            }
-        }))
-    }));
-    Reply::Many(ManyReply::of(&fitting(replies.await)))
+            }))
+        }));
+    Reply::Many(ManyReply::from_replies(&limit_to_frame(replies.await)))
 }
 
-/// What does not fit into the frame any more is refused: whoever asks for it alone gets it. Only readings are long.
-fn fitting(replies: Vec<Reply>) -> Vec<Reply> {
-    let mut left = MANY_TAIL_BYTES_MAX - MANY_MAX * REPLY_BYTES_MAX;
-    let short = |reply| match reply {
-        Reply::Found(found) if found.reading.len() > left => {
-            let detail = "the answers are too long for one frame; read this key alone";
+/// Replaces the replies that do not fit in the frame with errors. Those keys can be read
+/// individually. Only read replies can be large.
+fn limit_to_frame(replies: Vec<Reply>) -> Vec<Reply> {
+    let mut remaining_bytes = MANY_TAIL_BYTES_MAX - MANY_MAX * REPLY_BYTES_MAX;
+    let limit_reply = |reply| match reply {
+        Reply::Found(found) if found.reading.len() > remaining_bytes => {
+            let detail = "the responses do not fit in one frame; read this key separately";
             failed(Failure { retry_after_ms: 1, ..Failure::refused(ErrorCode::Overloaded, detail) })
         }
         Reply::Found(found) => {
-            left -= found.reading.len();
+            remaining_bytes -= found.reading.len();
             Reply::Found(found)
         }
         other => other,
     };
-    replies.into_iter().map(short).collect()
+    replies.into_iter().map(limit_reply).collect()
 }
 
-/// What an answer has beside its reading: a context of up to a thousand intervals, a receipt, words.
+/// Upper bound on a reply excluding its value: a context of up to 1,000 intervals, a receipt and a
+/// message.
 const REPLY_BYTES_MAX: usize = 24 << 10;

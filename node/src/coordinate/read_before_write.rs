@@ -1,98 +1,120 @@
-//! Read before write: what a coordinator must know of a key before it may change it.
+//! Read before write: fetches the state that a coordinator needs before it can change a key.
 //!
-//! Mostly nothing: a put says with its context what it replaces, an addition replaces nothing that it has to know. But who
-//! takes something away must know what it is. Without a context the owners are read first, strictly and enough of them that
-//! every write acknowledged at the same `w` is seen, and what was found goes; if so many cannot be reached nothing happens.
-//! With a context, and in a session, the own copy must know all that the client has seen: if it does not, others are asked
+//! Most writes need none: a put's context identifies what it replaces, and an addition replaces
+//! nothing. A removal, however, must know what it removes. Without a context, the coordinator first
+//! performs a strict read that overlaps every write acknowledged at the same `w`, and removes what
+//! it finds. If that read fails, nothing is changed. With a context, or in a session, the local
+//! copy must cover everything that the client has observed; if it does not, other replicas are read
 //! until it does.
 
-use atoll_antientropy::{Context, Kind, Operation, Replica};
-use atoll_ring::{Level, Quorum, QuorumRequest};
-use atoll_wire::{Deed, ErrorCode, Failure, Repair};
+use atoll_antientropy::{CausalContext, Kind, Operation, WatermarkedState};
+use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
+use atoll_wire::{ErrorCode, Failure, ReadRepairMode, TraceEvent};
 
 use super::{
-    get::{Reader, read_state},
-    write::Planned,
+    get::{ReadOptions, read_state},
+    write::PlannedWrite,
 };
 
-/// What is known beside the own copy when the key's turn comes.
+/// The input to the local write in addition to the local copy.
 #[derive(Default)]
 pub(super) struct PriorRead {
-    /// What others hold, if they were asked.
-    pub(super) others: Option<Replica>,
-    /// What the change may take away; none = all that is known by then.
-    pub(super) seen: Option<Context>,
-    /// What the writer's session has seen: whoever takes in the change shall know that too.
-    pub(super) after: Context,
-    /// What the own copy knows together with the others. If it is damaged, that shows only when the key's turn comes.
-    pub(super) to_know: Context,
+    /// The joined state of the other replicas, if they were read.
+    pub(super) others: Option<WatermarkedState>,
+    /// The events that the change may remove. `None` means all events known at the time of the
+    /// write.
+    pub(super) seen: Option<CausalContext>,
+    /// The context observed by the writer's session. A replica that applies the change must also
+    /// cover it.
+    pub(super) after: CausalContext,
+    /// The context that the local copy joined with `others` must cover. Rechecked in the local
+    /// write, where corruption of the local copy is first detected.
+    pub(super) required_context: CausalContext,
 }
 
-impl Planned<'_> {
-    /// Looks as far as the change asks for.
+impl PlannedWrite<'_> {
+    /// Reads from other replicas if the change requires it.
     pub(super) async fn read_before(&self) -> Result<PriorRead, Failure> {
         if self.change.expired_by_ms.is_some() {
             return Ok(PriorRead::default());
         }
-        let (operation, kind) = (&self.change.operation, self.place.kind);
-        let takes_away = operation.takes_away(kind);
+        let (operation, kind) = (&self.change.operation, self.route.kind);
+        let removes_data = operation.removes_observed(kind);
         let after = self.session.clone().unwrap_or_default();
-        let mut to_know = after.clone();
-        if self.context.is_empty() && takes_away {
-            let found = self.read_enough(to_know.clone()).await?;
-            self.coordinator.traces.note(self.due, Deed::ReadFirst);
+        let mut required_context = after.clone();
+        if self.context.is_empty() && removes_data {
+            let found = self.read_overlapping_quorum(required_context.clone()).await?;
+            self.coordinator.traces.record(self.ctx, TraceEvent::ReadBeforeWrite);
             return Ok(PriorRead {
                 seen: Some(found.state.context().clone()),
                 others: Some(found),
                 after,
-                to_know,
+                required_context,
             });
         }
-        // of two values that go by time the later one must be the one that had seen the other
-        let by_time = operation.goes_by_time(kind);
-        if by_time || (takes_away && !by_context_alone(operation, kind)) {
-            to_know.join(&self.context);
+        // With timestamp-ordered values, a write must get a later timestamp than any value that it
+        // observed.
+        let by_time = operation.depends_on_clock(kind);
+        if by_time || (removes_data && !needs_only_context(operation, kind)) {
+            required_context.join(&self.context);
         }
-        let others = self.read_beyond(&to_know).await?;
+        let others = self.read_missing_context(&required_context).await?;
         if others.is_some() {
-            self.coordinator.traces.note(self.due, Deed::ReadFirst);
+            self.coordinator.traces.record(self.ctx, TraceEvent::ReadBeforeWrite);
         }
         let seen = (!self.context.is_empty()).then(|| self.context.clone());
-        Ok(PriorRead { others, seen, after, to_know })
+        Ok(PriorRead { others, seen, after, required_context })
     }
 
-    /// Reads so many owners that every write acknowledged by `w` of them is seen.
-    async fn read_enough(&self, to_know: Context) -> Result<Replica, Failure> {
+    /// Reads from enough owners to observe every write acknowledged by `w` of them.
+    async fn read_overlapping_quorum(
+        &self,
+        required_context: CausalContext,
+    ) -> Result<WatermarkedState, Failure> {
         let (n, w) = (self.quorum.n(), self.quorum.w());
-        let r = Level::Count(self.quorum.r().max(n - w + 1));
+        let r = ConsistencyLevel::Count(self.quorum.r().max(n - w + 1));
         let quorum = self.read_quorum(r, false)?;
-        let reader = Reader { quorum, repair: Repair::Async, in_session: false, to_know };
-        let found = Box::pin(read_state(self.coordinator, &self.place, reader, self.due)).await;
-        let found = found.map_err(before_the_removal)?;
-        // as of 1970, when nothing had expired: what nobody is shown any more still takes room, and can be deleted
+        let options = ReadOptions {
+            quorum,
+            repair: ReadRepairMode::Async,
+            in_session: false,
+            required_context,
+        };
+        let found = Box::pin(read_state(self.coordinator, &self.route, options, self.ctx)).await;
+        let found = found.map_err(prior_read_failure)?;
+        // Evaluate at time 0, so that expired values count: they still use space and can be
+        // deleted.
         if matches!(self.change.operation, Operation::Clear) && !found.state.has_value(0) {
             let detail = "the key has no value, so there is nothing to delete";
-            return Err(Failure::refused(ErrorCode::NothingThere, detail));
+            return Err(Failure::refused(ErrorCode::NothingToDelete, detail));
         }
         Ok(found)
     }
 
-    /// Asks others if the own copy does not know all of this.
-    async fn read_beyond(&self, to_know: &Context) -> Result<Option<Replica>, Failure> {
+    /// Reads from other replicas if the local copy does not cover `required_context`.
+    async fn read_missing_context(
+        &self,
+        required_context: &CausalContext,
+    ) -> Result<Option<WatermarkedState>, Failure> {
         if !self.returns_damaged_copy() {
-            if to_know.is_empty() {
+            if required_context.is_empty() {
                 return Ok(None);
             }
-            let missing = to_know.without(&self.own_context()?);
-            if missing.is_empty() || self.own_floor().held.context().covers(&missing) {
+            let missing = required_context.without(&self.local_context()?);
+            if missing.is_empty() || self.local_watermark().current.context().covers(&missing) {
                 return Ok(None);
             }
         }
-        let quorum = self.read_quorum(Level::Count(1), self.quorum.sloppy())?;
-        let to_know = to_know.clone();
-        let reader = Reader { quorum, repair: Repair::None, in_session: false, to_know };
+        let quorum = self.read_quorum(ConsistencyLevel::Count(1), self.quorum.sloppy())?;
+        let required_context = required_context.clone();
+        let options = ReadOptions {
+            quorum,
+            repair: ReadRepairMode::None,
+            in_session: false,
+            required_context,
+        };
         let read =
-            Box::pin(read_state(self.coordinator, &self.place, reader, self.due)).await.map(Some);
+            Box::pin(read_state(self.coordinator, &self.route, options, self.ctx)).await.map(Some);
         read.map_err(|failure| Failure {
             detail: format!("nothing was changed: {}", failure.detail),
             ..failure
@@ -102,26 +124,27 @@ impl Planned<'_> {
     /// Returns true if the reply would show the client a copy that may have lost data, such as a
     /// counter that starts again from zero.
     pub(super) fn returns_damaged_copy(&self) -> bool {
-        self.change.request.returning && self.coordinator.replica.quarantine.covers(&self.place.row)
+        self.change.request.returning && self.coordinator.replica.quarantine.covers(&self.route.row)
     }
 
-    fn read_quorum(&self, r: Level, sloppy: bool) -> Result<Quorum, Failure> {
+    fn read_quorum(&self, r: ConsistencyLevel, sloppy: bool) -> Result<Quorum, Failure> {
         let (n, r, sloppy) = (Some(self.quorum.n()), Some(r), Some(sloppy));
-        super::quorum(&QuorumRequest { n, r, sloppy, ..QuorumRequest::default() }, &self.place)
+        super::quorum(&QuorumRequest { n, r, sloppy, ..QuorumRequest::default() }, &self.route)
     }
 }
 
-/// Whether the context says all there is to say: what lies under dots and goes as a whole.
-fn by_context_alone(operation: &Operation, kind: Kind) -> bool {
-    let whole = matches!(operation, Operation::Clear | Operation::Disable);
-    whole && matches!(kind, Kind::Register | Kind::Set | Kind::Flag)
+/// Returns true if the context alone identifies what to remove, because the operation removes
+/// entire dotted values.
+fn needs_only_context(operation: &Operation, kind: Kind) -> bool {
+    let removes_all = matches!(operation, Operation::Clear | Operation::Disable);
+    removes_all && matches!(kind, Kind::Register | Kind::Set | Kind::Flag)
 }
 
-/// The words of a strict read that failed before anything was taken away.
-fn before_the_removal(failure: Failure) -> Failure {
+/// Wraps the failure of the strict read that precedes a removal.
+fn prior_read_failure(failure: Failure) -> Failure {
     let detail = format!(
-        "nothing was changed: the read before the change failed: {}. With a context (`atoll get KEY -o json` shows it) it \
-         is not needed",
+        "nothing was changed: the read before the write failed: {}. Pass a context to skip \
+             this read (`atoll get KEY -o json` shows it)",
         failure.detail
     );
     Failure { detail, ..failure }

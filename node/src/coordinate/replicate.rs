@@ -1,20 +1,21 @@
-//! Replication of a write: its delta on the way to all owners, and the count of those that have it.
+//! Write replication: sends a delta to all owners and counts their acknowledgements.
 //!
-//! Each answer moves the tally. For an owner that is known to be down, or has been silent for a quarter of the time, a
-//! fallback is asked, if the request is sloppy. Owners that have missed the write and for which nobody stands in leave a
-//! hint behind here.
+//! If the quorum is sloppy, a fallback substitutes for each owner that is known to be down or has
+//! not responded within a quarter of the timeout. The coordinator stores a hint for each owner that
+//! missed the write and has no fallback.
 //!
-//! If the partition changes meanwhile the same delta goes to the owners of the new view, and the count begins again
-//! ([`Replication::plan_anew`]). What was acknowledged to an earlier plan does not count; whoever has the delta by now says so at
-//! once.
+//! If the partition changes during the write, the same delta is sent to the owners in the new view
+//! and counting restarts ([`Replication::replan`]). Acknowledgements for an earlier plan do not
+//! count, but replicas that already have the delta acknowledge it again immediately.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use atoll_antientropy::{Context, Event, Replica};
-use atoll_ring::{NodeId, Outcome as Verdict, Quorum, Vote};
-use atoll_transport::Boxed;
+use atoll_antientropy::{CausalContext, DotEvent, WatermarkedState};
+use atoll_ring::{NodeId, Quorum, QuorumOutcome as TallyOutcome, ReplicaVote};
+use atoll_transport::BoxFuture;
 use atoll_wire::{
-    Ack, Deed, DotParts, Effect, ErrorCode, Failure, Outcome, Receipt, Replicate, Returned, Stored,
+    AckLevel, DotParts, ErrorCode, Failure, Receipt, ReplicaOutcome, ReplicateRequest,
+    ReturnedValue, TraceEvent, WriteEffect, WriteResponse,
 };
 use bytes::Bytes;
 use futures_util::{
@@ -24,111 +25,114 @@ use futures_util::{
 use tokio::time::Instant;
 
 use super::{
-    Coordinator, LEFT_BEHIND, LOST_PATIENCE, PLANS_MAX,
+    Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, STALE_VIEW_REASON,
     fallbacks::Fallbacks,
-    local_write::{Seat, Turn, own_ack},
-    planned_in_vain,
+    local_write::{LocalWrite, ReplicaSlot, local_ack},
+    replanning_exhausted,
     response_tracker::ResponseTracker,
-    step::{Kept, Refusal, Step, Who, other_step, own_step},
-    write::Planned,
+    step::{
+        ReplicaRefusal, ReplicaResponse, StoredAs, WriteTarget, await_local_commit, send_to_replica,
+    },
+    write::PlannedWrite,
 };
 use crate::{
     cluster::restart_fence::FenceMark,
     mutation::{self, Mutation},
-    replica::{self, fence, place::Place},
-    request::{Due, SILENCE_SHARE, peer_latency::Leg},
-    storage::commit::Ticket,
+    replica::{self, fence, route::KeyRoute},
+    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, peer_latency::Hop},
+    storage::commit::CommitTicket,
 };
 
-/// The delta on its way to all owners.
+/// The state of a write that is being replicated.
 pub(super) struct Replication {
     coordinator: Arc<Coordinator>,
-    place: Place,
+    route: KeyRoute,
     quorum: Quorum,
-    due: Due,
-    /// In which capacity we keep our own copy.
-    seat: Seat,
-    /// What the writer has seen.
-    context: Context,
-    session: Option<Context>,
-    event: Event,
-    returned: Returned,
-    /// A quarter of the time: whoever was asked so long ago and is silent is given up.
-    patience: Duration,
-    silence_ends: Instant,
-    /// Whether that has happened before.
-    was_patient: bool,
-    /// When our own copy was queued, until the disk has it.
+    ctx: RequestContext,
+    /// The role in which this node stores its local copy.
+    slot: ReplicaSlot,
+    /// The causal context supplied by the writer.
+    context: CausalContext,
+    session: Option<CausalContext>,
+    event: DotEvent,
+    returned: ReturnedValue,
+    /// A quarter of the remaining time. A replica that has not responded within it is replaced.
+    response_timeout: Duration,
+    give_up_at: Instant,
+    /// True if `response_timeout` has already elapsed once.
+    has_timed_out_before: bool,
+    /// The time at which the local copy was queued; cleared once it is written.
     queued: Option<Instant>,
     tracker: ResponseTracker,
-    /// Who else may stand in.
+    /// The remaining fallbacks.
     fallbacks: Fallbacks,
-    delta: Replica,
+    delta: WatermarkedState,
     state: Bytes,
-    steps: FuturesUnordered<Boxed<Step>>,
-    /// How many were asked for an fsynced copy and have not refused.
+    steps: FuturesUnordered<BoxFuture<ReplicaResponse>>,
+    /// The number of replicas from which an fsync was requested and that have not refused.
     fsyncs: u8,
-    /// Owners that have it, and were not asked whether it is fsynced.
+    /// Owners that have written the delta but have not been requested to confirm an fsync.
     only_written: Vec<NodeId>,
-    /// Owners for which a stand-in was looked for.
+    /// Owners for which a fallback was already sought.
     missed: BTreeSet<NodeId>,
-    /// Owners that may be none any more, and count as fallbacks.
+    /// Owners whose view may be outdated. They count as fallbacks.
     outdated: BTreeSet<NodeId>,
-    /// Of those, how many have it fsynced and could not count at all.
-    kept_in_vain: u8,
-    /// Owners for which we keep a hint ourselves.
+    /// The number of `outdated` owners that fsynced the delta but could not be counted.
+    uncounted_durable: u8,
+    /// Owners for which this node stores a hint.
     hinted: BTreeSet<NodeId>,
-    /// Somebody has refused because of a view that we have not seen.
-    left_behind: bool,
+    /// True if a replica rejected the write because it has a view that this node lacks.
+    has_stale_view: bool,
     /// Taken at the beginning of the current plan.
     fence: FenceMark,
 }
 
-/// What other owners are asked for first: an fsynced copy, unless fewer of those are needed than copies.
-fn first_ack(quorum: &Quorum) -> Ack {
-    if quorum.dw() < quorum.w() { Ack::Written } else { Ack::Durable }
+/// Returns the acknowledgement level initially requested from other owners: durable, unless dw < w.
+fn first_ack(quorum: &Quorum) -> AckLevel {
+    if quorum.dw() < quorum.w() { AckLevel::Written } else { AckLevel::Durable }
 }
 
-/// What the coordinator hears next.
-enum Heard {
-    Answer(Step),
-    /// Whoever has not answered by now is taken for unreachable.
-    SilentForTooLong,
+/// The next event that the coordinator must handle.
+enum ReplicationEvent {
+    Response(ReplicaResponse),
+    /// Replicas that have not responded by now are treated as unreachable.
+    ResponseTimeout,
     Deadline,
-    /// Everybody has answered.
-    Nothing,
+    /// All replicas have responded.
+    Drained,
 }
 
 impl Replication {
-    /// Sends the delta to every other owner that is not known to be down, and to stand-ins for those that are; starts
-    /// waiting for the own disk.
+    /// Sends the delta to every other owner, or to a fallback if the owner is known to be down, and
+    /// starts waiting for the local disk.
     pub(super) fn start(
-        write: Planned<'_>,
-        turn: Turn,
+        write: PlannedWrite<'_>,
+        local_write: LocalWrite,
         tracker: ResponseTracker,
         fallbacks: Fallbacks,
     ) -> Box<Self> {
-        let Planned { coordinator, due, place, quorum, seat, context, session, .. } = write;
-        let Turn { event, delta, on_disk, returned } = turn;
+        let PlannedWrite { coordinator, ctx, route, quorum, slot, context, session, .. } = write;
+        let LocalWrite { event, delta, on_disk, returned } = local_write;
         let now = coordinator.clock.now();
-        let patience = due.deadline.saturating_duration_since(now) / SILENCE_SHARE;
-        let asked = match seat {
-            Seat::Owner => own_ack(&quorum),
-            Seat::StandsInFor(_) => Ack::Durable,
+        let response_timeout =
+            ctx.deadline.saturating_duration_since(now) / RESPONSE_TIMEOUT_DIVISOR;
+        let requested_ack = match slot {
+            ReplicaSlot::Owner => local_ack(&quorum),
+            ReplicaSlot::FallbackFor(_) => AckLevel::Durable,
         };
         let mut replication = Box::new(Replication {
             coordinator: coordinator.clone(),
-            place,
+            route,
             quorum,
-            due,
-            seat,
+            ctx,
+            slot,
             context,
             session,
             event,
             returned,
-            patience,
-            silence_ends: now + patience,
-            was_patient: false,
+            response_timeout,
+            give_up_at: now + response_timeout,
+            has_timed_out_before: false,
             queued: Some(now),
             tracker,
             fallbacks,
@@ -139,141 +143,149 @@ impl Replication {
             only_written: Vec::new(),
             missed: BTreeSet::new(),
             outdated: BTreeSet::new(),
-            kept_in_vain: 0,
+            uncounted_durable: 0,
             hinted: BTreeSet::new(),
-            left_behind: false,
+            has_stale_view: false,
             fence: coordinator.cluster.restart_fence.mark(),
         });
-        replication.begin(Some((seat, asked, Some(on_disk))));
+        replication.begin(Some((slot, requested_ack, Some(on_disk))));
         replication
     }
 
-    /// Waits for our own copy, if we keep one that counts (without a ticket it could not be kept), and asks everybody else.
-    fn begin(&mut self, own: Option<(Seat, Ack, Option<Ticket>)>) {
-        let me = self.coordinator.cluster.id;
-        let own_seat = own.as_ref().map(|(seat, ..)| seat.of(me));
-        if let Some((seat, asked, on_disk)) = own {
-            let who = match seat {
-                Seat::Owner => Who::Owner(me),
-                Seat::StandsInFor(owner) => {
-                    self.tracker.stands_in(me, owner);
+    /// Starts waiting for the local copy, if it counts, and sends the delta to all other owners. A
+    /// missing ticket means that the local copy could not be stored.
+    fn begin(&mut self, own: Option<(ReplicaSlot, AckLevel, Option<CommitTicket>)>) {
+        let local_id = self.coordinator.cluster.id;
+        let own_slot = own.as_ref().map(|(slot, ..)| slot.owner(local_id));
+        if let Some((slot, requested_ack, on_disk)) = own {
+            let target = match slot {
+                ReplicaSlot::Owner => WriteTarget::Owner(local_id),
+                ReplicaSlot::FallbackFor(owner) => {
+                    self.tracker.add_fallback(local_id, owner);
                     self.missed.insert(owner);
-                    Who::StandIn(me, owner)
+                    WriteTarget::Fallback(local_id, owner)
                 }
             };
             self.steps.push(match on_disk {
-                Some(on_disk) => own_step(&self.coordinator, who, asked, on_disk),
-                None => {
-                    Box::pin(async move { Step { who, asked, outcome: Err(Refusal::Refused) } })
+                Some(on_disk) => {
+                    await_local_commit(&self.coordinator, target, requested_ack, on_disk)
                 }
+                None => Box::pin(async move {
+                    ReplicaResponse { target, requested_ack, outcome: Err(ReplicaRefusal::Refused) }
+                }),
             });
-            self.fsyncs += u8::from(asked == Ack::Durable);
+            self.fsyncs += u8::from(requested_ack == AckLevel::Durable);
         }
         let now = self.coordinator.clock.now();
         for owner in self.tracker.owners() {
-            if owner == me {
+            if owner == local_id {
                 continue;
             }
             if self.coordinator.cluster.failure_detector.is_down(owner) {
-                self.tracker.note(owner, Outcome::Down, now);
-                self.tracker.count(owner, Vote::Refused);
-                if Some(owner) != own_seat {
-                    self.missed(owner);
+                self.tracker.update_report(owner, ReplicaOutcome::Down, now);
+                self.tracker.count(owner, ReplicaVote::Refused);
+                if Some(owner) != own_slot {
+                    self.handle_missed_owner(owner);
                 }
             } else {
-                self.ask(owner, first_ack(&self.quorum));
+                self.send_to_owner(owner, first_ack(&self.quorum));
             }
         }
     }
 
-    /// Whether the partition has changed since this was planned.
+    /// Returns true if the partition has changed since this write was planned.
     fn is_stale(&self) -> bool {
-        fence::of_own(&self.coordinator.cluster, self.place.partition, self.place.epoch()).is_err()
+        fence::check_local_plan(&self.coordinator.cluster, self.route.partition, self.route.epoch())
+            .is_err()
     }
 
-    /// Returns true if the quorum is met, but may include an owner that has restarted since it
-    /// acknowledged. That matters only if a read must meet more than one owner of this write.
+    /// Returns true if the quorum is met but may include an owner that has restarted since it
+    /// acknowledged. This matters only if the write requires more than one owner.
     fn is_fenced(&self) -> bool {
-        self.quorum.of_write().owners > 1
-            && self.tracker.tally.outcome() == Verdict::Won
+        self.quorum.write_requirements().owners > 1
+            && self.tracker.tally.outcome() == TallyOutcome::Reached
             && self.coordinator.cluster.restart_fence.has_moved(self.fence)
     }
 
-    /// Begins again among the owners of the present view, with the event that we made. Hints of ours stay: they are states.
-    fn plan_anew(&mut self) {
-        let (coordinator, from) = (self.coordinator.clone(), self.place.epoch());
-        self.place = self.place.anew(&coordinator.cluster);
+    /// Restarts replication of the same event with the owners in the current view. Local hints
+    /// remain valid because they are states.
+    fn replan(&mut self) {
+        let (coordinator, from) = (self.coordinator.clone(), self.route.epoch());
+        self.route = self.route.refresh(&coordinator.cluster);
         self.queued = None;
-        coordinator.traces.note(self.due, Deed::PlannedAnew);
-        tracing::debug!(%from, to = %self.place.epoch(), "a write is planned anew");
-        self.tracker = self.tracker.anew(&coordinator.cluster, &self.place, &self.quorum);
+        coordinator.traces.record(self.ctx, TraceEvent::Replanned);
+        tracing::debug!(%from, to = %self.route.epoch(), "replanning a write");
+        self.tracker = self.tracker.replan(&coordinator.cluster, &self.route, &self.quorum);
         self.steps.clear();
         self.fsyncs = 0;
         self.only_written.clear();
         self.missed.clear();
         self.outdated.clear();
-        self.kept_in_vain = 0;
-        self.left_behind = false;
+        self.uncounted_durable = 0;
+        self.has_stale_view = false;
         self.fence = coordinator.cluster.restart_fence.mark();
-        self.fallbacks = Fallbacks::beside(&coordinator.cluster, &self.place, &self.quorum);
+        self.fallbacks =
+            Fallbacks::excluding_local(&coordinator.cluster, &self.route, &self.quorum);
         let owners = self.tracker.owners();
         self.hinted.retain(|owner| owners.contains(owner));
         for owner in &self.hinted {
-            self.steps.push(own_step(
+            self.steps.push(await_local_commit(
                 &coordinator,
-                Who::Hint(*owner),
-                Ack::Durable,
-                coordinator.replica.disk.settled(),
+                WriteTarget::Hint(*owner),
+                AckLevel::Durable,
+                coordinator.replica.disk.synced(),
             ));
         }
-        let own = self.own_part();
+        let own = self.store_locally();
         self.begin(own);
     }
 
-    /// Our own copy in a new plan: that of an owner if we are one now, or once more the hint of a fallback. What a former
-    /// owner holds has no vote; it hands it over with everything else of the partition.
-    fn own_part(&mut self) -> Option<(Seat, Ack, Option<Ticket>)> {
-        let (coordinator, row) = (&self.coordinator, &self.place.row);
-        let (seat, kept) = if self.tracker.owners().contains(&coordinator.cluster.id) {
-            let joined = replica::join(&coordinator.replica, row, self.delta.clone(), Ack::Durable);
-            (Seat::Owner, joined.ok())
+    /// Stores the local copy for a new plan: as a record if this node is now an owner, or as a hint
+    /// if it was a fallback. A former owner's copy does not count; it is handed off with the rest
+    /// of the partition.
+    fn store_locally(&mut self) -> Option<(ReplicaSlot, AckLevel, Option<CommitTicket>)> {
+        let (coordinator, row) = (&self.coordinator, &self.route.row);
+        let (slot, commit) = if self.tracker.owners().contains(&coordinator.cluster.id) {
+            let joined =
+                replica::join(&coordinator.replica, row, self.delta.clone(), AckLevel::Durable);
+            (ReplicaSlot::Owner, joined.ok())
         } else {
-            let Seat::StandsInFor(_) = self.seat else { return None };
-            let owner = self.place.first_owner();
-            let kept = coordinator.replica.hints.keep(owner, row, &self.delta.state);
-            (Seat::StandsInFor(owner), kept.ok().flatten())
+            let ReplicaSlot::FallbackFor(_) = self.slot else { return None };
+            let owner = self.route.first_owner();
+            let commit = coordinator.replica.hints.merge(owner, row, &self.delta.state);
+            (ReplicaSlot::FallbackFor(owner), commit.ok().flatten())
         };
-        self.seat = seat;
-        Some((seat, Ack::Durable, kept))
+        self.slot = slot;
+        Some((slot, AckLevel::Durable, commit))
     }
 
-    /// As many shall fsync it as the request wants. The others will, too, but nobody waits to hear of it: that would be another
-    /// message for each.
-    fn ask_for_fsyncs(&mut self) {
+    /// Requests fsync confirmations until dw are outstanding. The other replicas also fsync, but
+    /// confirming that would cost another message each.
+    fn request_fsyncs(&mut self) {
         while self.fsyncs < self.quorum.dw()
             && let Some(owner) = self.only_written.pop()
         {
-            self.ask(owner, Ack::Durable);
+            self.send_to_owner(owner, AckLevel::Durable);
         }
     }
 
-    fn ask(&mut self, owner: NodeId, ack: Ack) {
-        self.fsyncs += u8::from(ack == Ack::Durable);
+    fn send_to_owner(&mut self, owner: NodeId, ack: AckLevel) {
+        self.fsyncs += u8::from(ack == AckLevel::Durable);
         let step = if owner == self.coordinator.cluster.id {
-            own_step(
+            await_local_commit(
                 &self.coordinator,
-                Who::Owner(owner),
+                WriteTarget::Owner(owner),
                 ack,
-                self.coordinator.replica.disk.settled(),
+                self.coordinator.replica.disk.synced(),
             )
         } else {
-            self.coordinator.traces.note_with(self.due, Deed::Sent, owner);
-            other_step(
+            self.coordinator.traces.record_with_peer(self.ctx, TraceEvent::Sent, owner);
+            send_to_replica(
                 &self.coordinator,
-                Who::Owner(owner),
-                &self.place,
+                WriteTarget::Owner(owner),
+                &self.route,
                 self.replicate(ack, None),
-                self.due,
+                self.ctx,
             )
         };
         self.steps.push(step);
@@ -283,332 +295,370 @@ impl Replication {
         (self.event.actor.node, self.event.actor.incarnation, self.event.counter)
     }
 
-    fn replicate(&self, ack: Ack, hint_for: Option<NodeId>) -> Replicate {
-        Replicate {
-            key: self.place.key.clone(),
+    fn replicate(&self, ack: AckLevel, hint_for: Option<NodeId>) -> ReplicateRequest {
+        ReplicateRequest {
+            key: self.route.key.clone(),
             ack,
             hint_for: hint_for.map(|owner| owner.0),
             event: Some(self.dot()),
-            floor: self.delta.floor.clone(),
+            watermark: self.delta.watermark.clone(),
             state: self.state.clone(),
         }
     }
 
-    /// Counts answers until the write is won or lost, or time is over; the rest goes on in the background.
-    pub(super) async fn until_decided(mut self: Box<Self>) -> Result<Stored, Failure> {
+    /// Counts responses until the quorum is met, becomes impossible, or the deadline passes.
+    /// Replication to the remaining replicas continues in the background.
+    pub(super) async fn wait_for_quorum(mut self: Box<Self>) -> Result<WriteResponse, Failure> {
         let mut won_early = false;
         let mut plan = 1;
         loop {
             while self.tracker.tally.is_pending() && !won_early && !self.is_stale() {
-                match self.hear().await {
-                    Heard::Answer(step) => self.count(step),
-                    Heard::SilentForTooLong => self.give_up_the_silent(),
-                    Heard::Deadline | Heard::Nothing => break,
+                match self.next_event().await {
+                    ReplicationEvent::Response(step) => self.record_response(step),
+                    ReplicationEvent::ResponseTimeout => self.replace_unresponsive(),
+                    ReplicationEvent::Deadline | ReplicationEvent::Drained => break,
                 }
                 won_early = mutation::is_on(Mutation::AckEarly)
                     && self.tracker.tally.acks() + 1 >= self.quorum.w();
             }
             while let Some(Some(step)) = self.steps.next().now_or_never() {
-                self.count(step); // came together with the last one: the receipt shall tell
+                self.record_response(step); // Include responses that have already arrived in the receipt.
             }
-            let in_time = self.coordinator.clock.now() < self.due.deadline;
+            let in_time = self.coordinator.clock.now() < self.ctx.deadline;
             let is_repeated = if self.is_stale() { plan < PLANS_MAX } else { self.is_fenced() };
             if !is_repeated || !in_time {
                 break;
             }
             plan += usize::from(self.is_stale());
-            self.plan_anew();
+            self.replan();
         }
-        self.coordinator.traces.note(self.due, Deed::Decided);
+        self.coordinator.traces.record(self.ctx, TraceEvent::Decided);
         if self.is_stale() || self.is_fenced() {
-            return Err(self.in_vain());
+            return Err(self.replanning_failure());
         }
         let verdict = match won_early {
-            true => Verdict::Won,
+            true => TallyOutcome::Reached,
             false => self.tracker.tally.outcome(),
         };
         match verdict {
-            Verdict::Won => {}
-            Verdict::Lost => self.hear_the_rest().await,
-            Verdict::Pending => self.tracker.time_is_over(),
+            TallyOutcome::Reached => {}
+            TallyOutcome::Failed => self.await_in_flight().await,
+            TallyOutcome::Pending => self.tracker.mark_timed_out(),
         }
         let receipt = self.tracker.receipt(&self.coordinator.cluster, &self.quorum);
-        // never more than the client has been shown, and its own event
+        // The returned context must contain only what the client has observed, plus its own event.
         let event = self.event;
         let (mut known, session) = (std::mem::take(&mut self.context), self.session.take());
         known.add(&event);
         let session = session.map(|mut session| {
             session.join(&known);
-            self.place.seal(&self.coordinator.cluster, &session, &[event.dot()])
+            self.route.seal_context(&self.coordinator.cluster, &session, &[event.dot()])
         });
         if mutation::is_on(Mutation::ReplyWithRecord)
-            && let Ok(Some(record)) = replica::read(&self.coordinator.replica, &self.place.row)
+            && let Ok(Some(record)) = replica::read(&self.coordinator.replica, &self.route.row)
         {
             known.join(record.state.context());
         }
-        let context = self.place.seal(&self.coordinator.cluster, &known, &[event.dot()]);
-        let answer = match verdict {
-            Verdict::Won => {
+        let context = self.route.seal_context(&self.coordinator.cluster, &known, &[event.dot()]);
+        let response = match verdict {
+            TallyOutcome::Reached => {
                 let dot = self.dot();
                 let returned = std::mem::take(&mut self.returned);
-                Ok(Stored { context, session: session.unwrap_or_default(), dot, receipt, returned })
+                Ok(WriteResponse {
+                    context,
+                    session: session.unwrap_or_default(),
+                    dot,
+                    receipt,
+                    returned,
+                })
             }
-            Verdict::Lost if self.left_behind => Err(self.not_met(ErrorCode::StaleView, receipt)),
-            Verdict::Lost => Err(self.not_met(ErrorCode::WriteQuorumNotMet, receipt)),
-            Verdict::Pending => Err(self.not_met(ErrorCode::DeadlinePassed, receipt)),
+            TallyOutcome::Failed if self.has_stale_view => {
+                Err(self.quorum_failure(ErrorCode::StaleView, receipt))
+            }
+            TallyOutcome::Failed => Err(self.quorum_failure(ErrorCode::WriteQuorumNotMet, receipt)),
+            TallyOutcome::Pending => Err(self.quorum_failure(ErrorCode::DeadlinePassed, receipt)),
         };
         if !self.steps.is_empty() {
             let coordinator = self.coordinator.clone();
-            coordinator.tasks.spawn_in(self.place.scope(), self.finish());
+            coordinator.tasks.spawn_in(self.route.scope(), self.finish());
         }
-        answer
+        response
     }
 
-    async fn hear(&mut self) -> Heard {
+    async fn next_event(&mut self) -> ReplicationEvent {
         if self.steps.is_empty() {
-            return Heard::Nothing;
+            return ReplicationEvent::Drained;
         }
         tokio::select! { biased;
-            Some(step) = self.steps.next() => Heard::Answer(step),
-            () = tokio::time::sleep_until(self.due.deadline) => Heard::Deadline,
-            () = tokio::time::sleep_until(self.silence_ends) => Heard::SilentForTooLong,
+            Some(step) = self.steps.next() => ReplicationEvent::Response(step),
+            () = tokio::time::sleep_until(self.ctx.deadline) => ReplicationEvent::Deadline,
+            () = tokio::time::sleep_until(self.give_up_at) => ReplicationEvent::ResponseTimeout,
         }
     }
 
-    /// A quarter of the time is over: nobody waits for the silent alone any longer. They may still answer; a hint then
-    /// brings them nothing new.
+    /// Replaces the replicas that have not responded within `response_timeout`. They may still
+    /// respond, in which case the hint is redundant but harmless.
     ///
-    /// Once the write is won nobody waits: then a hint of ours at the deadline is enough. A cluster that is slow because it
-    /// has too much to do would otherwise write everything twice, and be slower still. So whoever has just stored something else is
-    /// busy, not silent, and gets as much time again.
-    fn give_up_the_silent(&mut self) {
-        let (me, lately) = (self.coordinator.cluster.id, self.silence_ends - self.patience / 2);
-        let is_first = !std::mem::replace(&mut self.was_patient, true);
-        self.silence_ends += self.patience;
+    /// Once the quorum is met, nothing is replaced: a local hint at the deadline is enough.
+    /// Otherwise an overloaded cluster would write everything twice and slow down further. For the
+    /// same reason, a replica that recently acknowledged another write is considered busy and gets
+    /// one more timeout period.
+    fn replace_unresponsive(&mut self) {
+        let (local_id, recently) =
+            (self.coordinator.cluster.id, self.give_up_at - self.response_timeout / 2);
+        let is_first = !std::mem::replace(&mut self.has_timed_out_before, true);
+        self.give_up_at += self.response_timeout;
         if !self.tracker.tally.is_pending() {
             return;
         }
         for owner in std::mem::take(&mut self.only_written) {
-            self.ask(owner, Ack::Durable); // whoever was to fsync may be silent
+            // The replica chosen to fsync may be the unresponsive one.
+            self.send_to_owner(owner, AckLevel::Durable);
         }
         let liveness = &self.coordinator.cluster.failure_detector;
-        let may_take = |node| node == me || (is_first && liveness.has_stored_since(node, lately));
-        for (node, owner) in self.tracker.give_up(may_take) {
-            self.coordinator.traces.note_with(self.due, Deed::GivenUp, node);
-            self.coordinator.cluster.failure_detector.silent(node);
+        let has_more_time =
+            |node| node == local_id || (is_first && liveness.has_acked_since(node, recently));
+        for (node, owner) in self.tracker.give_up(has_more_time) {
+            self.coordinator.traces.record_with_peer(self.ctx, TraceEvent::StoppedWaiting, node);
+            self.coordinator.cluster.failure_detector.mark_unresponsive(node);
             if node != owner {
-                self.ask_next_stand_in(owner);
+                self.send_to_next_fallback(owner);
             } else if self.quorum.sloppy() {
-                self.missed(owner);
+                self.handle_missed_owner(owner);
             }
         }
     }
 
-    /// A lost write has still been applied somewhere. Waits a moment for the answers on their way, so that the error can
-    /// say where.
-    async fn hear_the_rest(&mut self) {
-        let until = self.due.deadline.min(self.coordinator.clock.now() + LOST_PATIENCE);
+    /// Waits briefly for in-flight responses after a failed quorum, so that the error can report
+    /// where the write was applied.
+    async fn await_in_flight(&mut self) {
+        let until = self.ctx.deadline.min(self.coordinator.clock.now() + FAILURE_GRACE_PERIOD);
         while let Ok(Some(step)) = tokio::time::timeout_at(until, self.steps.next()).await {
-            self.count(step);
+            self.record_response(step);
         }
     }
 
-    /// Waits for the stragglers; whoever is silent at the deadline, and for whom nobody has a hint, gets one. So does
-    /// whoever has refused a plan that is over: nobody was asked in its place, and no other plan follows.
+    /// Waits for the remaining replicas, and stores a hint for each owner that has neither
+    /// acknowledged nor been hinted by the deadline. This includes owners that rejected a stale
+    /// plan, since they got no fallback and no further plan follows.
     async fn finish(mut self: Box<Self>) {
         loop {
-            match self.hear().await {
-                Heard::Answer(step) => self.count(step),
-                Heard::SilentForTooLong => self.give_up_the_silent(),
-                Heard::Deadline => break,
-                Heard::Nothing if self.is_stale() => break,
-                Heard::Nothing => return,
+            match self.next_event().await {
+                ReplicationEvent::Response(step) => self.record_response(step),
+                ReplicationEvent::ResponseTimeout => self.replace_unresponsive(),
+                ReplicationEvent::Deadline => break,
+                ReplicationEvent::Drained if self.is_stale() => break,
+                ReplicationEvent::Drained => return,
             }
         }
         for owner in self.tracker.owners() {
-            // whoever owns the key no longer needs nothing, and whoever owns it since is brought it by the move
-            let (partition, n) = (self.place.partition, self.place.bucket_n());
-            let still = self.coordinator.cluster.view().owners(partition).first(n).contains(owner);
-            if still && !self.tracker.tally.has_acked(owner) {
+            // A former owner does not need the write, and a new owner receives it through the move.
+            let (partition, n) = (self.route.partition, self.route.bucket_n());
+            let is_still_owner =
+                self.coordinator.cluster.view().owners(partition).first(n).contains(owner);
+            if is_still_owner && !self.tracker.tally.has_acked(owner) {
                 self.hint(owner);
             }
         }
     }
 
-    /// For whoever wants to see each step, and for the measurements of our own disk.
-    fn note(&mut self, step: &Step, now: Instant) {
-        let (me, who) = (self.coordinator.cluster.id, step.who);
-        let (Who::Owner(from) | Who::StandIn(from, _)) = who else { return };
+    /// Records a response in the trace and measures the latency of the local disk.
+    fn trace_response(&mut self, step: &ReplicaResponse, now: Instant) {
+        let (local_id, target) = (self.coordinator.cluster.id, step.target);
+        let (WriteTarget::Owner(from) | WriteTarget::Fallback(from, _)) = target else { return };
         match &step.outcome {
-            Ok(_) if from == me => {
-                self.coordinator.traces.note(self.due, replica::reached(step.asked));
+            Ok(_) if from == local_id => {
+                self.coordinator
+                    .traces
+                    .record(self.ctx, replica::ack_trace_event(step.requested_ack));
                 if let Some(queued) = self.queued.take() {
-                    self.coordinator.peer_latencies.add(me, Leg::from(step.asked), now - queued);
+                    self.coordinator.peer_latencies.add(
+                        local_id,
+                        Hop::from(step.requested_ack),
+                        now - queued,
+                    );
                 }
             }
-            Ok(_) => self.coordinator.traces.note_with(self.due, Deed::Answered, from),
-            Err(_) => self.coordinator.traces.note_with(self.due, Deed::Refused, from),
+            Ok(_) => self.coordinator.traces.record_with_peer(self.ctx, TraceEvent::Answered, from),
+            Err(_) => self.coordinator.traces.record_with_peer(self.ctx, TraceEvent::Refused, from),
         }
     }
 
-    fn count(&mut self, step: Step) {
+    fn record_response(&mut self, step: ReplicaResponse) {
         let now = self.coordinator.clock.now();
-        self.note(&step, now);
-        match (step.who, step.outcome, step.asked) {
-            (Who::Owner(owner), Ok(kept), asked)
-                if kept == Kept::AsFallback || self.outdated.contains(&owner) =>
+        self.trace_response(&step, now);
+        match (step.target, step.outcome, step.requested_ack) {
+            (WriteTarget::Owner(owner), Ok(stored_as), requested_ack)
+                if stored_as == StoredAs::Fallback || self.outdated.contains(&owner) =>
             {
                 self.outdated.insert(owner);
-                self.tracker.count(owner, Vote::Refused);
+                self.tracker.count(owner, ReplicaVote::Refused);
                 if !self.quorum.sloppy() {
-                    self.kept_in_vain += u8::from(asked == Ack::Durable);
-                    return self.tracker.note(owner, Outcome::InDoubt, now);
+                    self.uncounted_durable += u8::from(requested_ack == AckLevel::Durable);
+                    return self.tracker.update_report(owner, ReplicaOutcome::Unverified, now);
                 }
-                self.tracker.stands_in_for_itself(owner);
-                match asked {
-                    Ack::Written => self.ask(owner, Ack::Durable), // as of any fallback
-                    Ack::Durable => {
-                        self.tracker.note(owner, Outcome::Durable, now);
-                        self.tracker.tally.add_stand_in(owner, Vote::Durable);
+                self.tracker.demote_to_fallback(owner);
+                match requested_ack {
+                    AckLevel::Written => self.send_to_owner(owner, AckLevel::Durable), // Fallbacks must always fsync.
+                    AckLevel::Durable => {
+                        self.tracker.update_report(owner, ReplicaOutcome::Durable, now);
+                        self.tracker.tally.add_fallback(owner, ReplicaVote::Durable);
                     }
                 }
             }
-            (Who::Owner(owner), Ok(_), Ack::Durable) => {
-                self.tracker.note(owner, Outcome::Durable, now);
-                self.tracker.count(owner, Vote::Durable);
+            (WriteTarget::Owner(owner), Ok(_), AckLevel::Durable) => {
+                self.tracker.update_report(owner, ReplicaOutcome::Durable, now);
+                self.tracker.count(owner, ReplicaVote::Durable);
             }
-            (Who::Owner(owner), Ok(_), Ack::Written) => {
-                self.tracker.note(owner, Outcome::Written, now);
-                self.tracker.count(owner, Vote::Written);
+            (WriteTarget::Owner(owner), Ok(_), AckLevel::Written) => {
+                self.tracker.update_report(owner, ReplicaOutcome::Written, now);
+                self.tracker.count(owner, ReplicaVote::Written);
                 self.only_written.push(owner);
-                self.ask_for_fsyncs();
+                self.request_fsyncs();
             }
-            (Who::Owner(owner), Err(refusal), asked) => {
-                self.tracker.note(owner, refusal.outcome(), now);
-                self.tracker.count(owner, Vote::Refused);
-                self.fsyncs -= u8::from(asked == Ack::Durable);
-                self.ask_for_fsyncs();
-                if self.goes_on_after(&refusal) {
-                    self.missed(owner);
+            (WriteTarget::Owner(owner), Err(refusal), requested_ack) => {
+                self.tracker.update_report(owner, refusal.outcome(), now);
+                self.tracker.count(owner, ReplicaVote::Refused);
+                self.fsyncs -= u8::from(requested_ack == AckLevel::Durable);
+                self.request_fsyncs();
+                if self.should_try_fallback(&refusal) {
+                    self.handle_missed_owner(owner);
                 }
             }
-            (Who::StandIn(node, owner), Ok(_), _) => {
-                self.tracker.note(node, Outcome::Durable, now);
+            (WriteTarget::Fallback(node, owner), Ok(_), _) => {
+                self.tracker.update_report(node, ReplicaOutcome::Durable, now);
                 self.tracker.hinted(owner);
                 match mutation::is_on(Mutation::FallbackIsOwner) {
-                    true => self.tracker.tally.add(owner, Vote::Durable),
-                    false => self.tracker.tally.add_stand_in(owner, Vote::Durable),
+                    true => self.tracker.tally.add(owner, ReplicaVote::Durable),
+                    false => self.tracker.tally.add_fallback(owner, ReplicaVote::Durable),
                 };
             }
-            (Who::StandIn(node, owner), Err(refusal), _) => {
-                self.tracker.note(node, refusal.outcome(), now);
-                if self.goes_on_after(&refusal) {
-                    self.ask_next_stand_in(owner);
+            (WriteTarget::Fallback(node, owner), Err(refusal), _) => {
+                self.tracker.update_report(node, refusal.outcome(), now);
+                if self.should_try_fallback(&refusal) {
+                    self.send_to_next_fallback(owner);
                 }
             }
-            (Who::Hint(owner), Ok(_), _) => self.tracker.hinted(owner),
-            (Who::Hint(_), Err(_), _) => {} // the own disk has failed; the node stops
+            (WriteTarget::Hint(owner), Ok(_), _) => self.tracker.hinted(owner),
+            (WriteTarget::Hint(_), Err(_), _) => {} // The local disk failed; the node is stopping.
         }
     }
 
-    /// Whether somebody else should be asked instead of whoever has refused so. Not if the plan is over.
-    fn goes_on_after(&mut self, refusal: &Refusal) -> bool {
+    /// Returns true if a fallback should replace a replica that refused. Returns false if the plan
+    /// is stale.
+    fn should_try_fallback(&mut self, refusal: &ReplicaRefusal) -> bool {
         match refusal {
-            Refusal::Stale if self.is_stale() => false,
-            Refusal::Stale => {
-                self.left_behind = true;
+            ReplicaRefusal::Stale if self.is_stale() => false,
+            ReplicaRefusal::Stale => {
+                self.has_stale_view = true;
                 true
             }
-            Refusal::Unreachable | Refusal::HintsFull | Refusal::Refused => true,
+            ReplicaRefusal::Unreachable | ReplicaRefusal::HintsFull | ReplicaRefusal::Refused => {
+                true
+            }
         }
     }
 
-    /// An owner has missed the write: a fallback takes its seat, once.
-    fn missed(&mut self, owner: NodeId) {
+    /// Assigns a fallback to an owner that missed the write, at most once per owner.
+    fn handle_missed_owner(&mut self, owner: NodeId) {
         if self.missed.insert(owner) {
-            self.ask_next_stand_in(owner);
+            self.send_to_next_fallback(owner);
         }
     }
 
-    /// Asks the next fallback to stand in for this owner; if there is none, the owner gets a hint from us.
-    fn ask_next_stand_in(&mut self, owner: NodeId) {
+    /// Sends the delta to the next fallback on behalf of `owner`, or stores a local hint if none
+    /// remains.
+    fn send_to_next_fallback(&mut self, owner: NodeId) {
         match self.fallbacks.next(&self.coordinator.cluster) {
             Some(fallback) => {
-                self.tracker.stands_in(fallback, owner);
-                let who = Who::StandIn(fallback, owner);
-                let replicate = self.replicate(Ack::Durable, Some(owner));
-                self.coordinator.traces.note_with(self.due, Deed::SentToFallback, fallback);
-                self.steps.push(other_step(
+                self.tracker.add_fallback(fallback, owner);
+                let target = WriteTarget::Fallback(fallback, owner);
+                let replicate = self.replicate(AckLevel::Durable, Some(owner));
+                self.coordinator.traces.record_with_peer(
+                    self.ctx,
+                    TraceEvent::SentToFallback,
+                    fallback,
+                );
+                self.steps.push(send_to_replica(
                     &self.coordinator,
-                    who,
-                    &self.place,
+                    target,
+                    &self.route,
                     replicate,
-                    self.due,
+                    self.ctx,
                 ));
             }
             None => {
-                if !self.tracker.may_be_stood_in_for(owner) {
-                    self.tracker.tally.add_stand_in(owner, Vote::Refused);
+                if !self.tracker.has_pending_fallback(owner) {
+                    self.tracker.tally.add_fallback(owner, ReplicaVote::Refused);
                 }
                 self.hint(owner);
             }
         }
     }
 
-    /// Keeps the delta for an owner that missed it.
+    /// Stores a local hint for an owner that missed the write.
     fn hint(&mut self, owner: NodeId) {
         if owner == self.coordinator.cluster.id || !self.hinted.insert(owner) {
-            return; // our own disk failed and the node stops; or it is kept already
+            // Either the local disk failed and the node is stopping, or the hint already exists.
+            return;
         }
-        if let Err(failure) = self.coordinator.replica.takes_change(self.delta.state.is_tombstone())
+        if let Err(failure) =
+            self.coordinator.replica.check_change_allowed(self.delta.state.is_tombstone())
         {
             if failure.code == ErrorCode::ReadOnly {
-                self.tracker.unhinted(owner); // a hint takes room like any write
+                self.tracker.unhinted(owner); // A hint needs disk space like any other write.
             }
             return;
         }
-        match self.coordinator.replica.hints.keep(owner, &self.place.row, &self.delta.state) {
-            Ok(Some(kept)) => {
-                self.steps.push(own_step(&self.coordinator, Who::Hint(owner), Ack::Durable, kept));
+        match self.coordinator.replica.hints.merge(owner, &self.route.row, &self.delta.state) {
+            Ok(Some(commit)) => {
+                self.steps.push(await_local_commit(
+                    &self.coordinator,
+                    WriteTarget::Hint(owner),
+                    AckLevel::Durable,
+                    commit,
+                ));
             }
             Ok(None) => self.tracker.unhinted(owner),
-            Err(_) => {} // the own disk has failed; the node stops
+            Err(_) => {} // The local disk failed; the node is stopping.
         }
     }
 
-    /// What has happened to a change that has its event, and for which too few spoke up.
-    fn effect(&self) -> Effect {
-        match self.tracker.tally.durable_acks() + self.kept_in_vain {
-            0 => Effect::Unknown,
-            durable => Effect::Applied(durable),
+    /// Returns the effect of a write that has an event but did not reach its quorum.
+    fn effect(&self) -> WriteEffect {
+        match self.tracker.tally.durable_acks() + self.uncounted_durable {
+            0 => WriteEffect::Unknown,
+            durable => WriteEffect::Applied(durable),
         }
     }
 
-    /// The partition has changed once more, and there is no time, or patience, for another plan.
-    fn in_vain(mut self: Box<Self>) -> Failure {
-        self.tracker.time_is_over();
+    /// Returns the error for a write whose partition changed again with no time or attempts left.
+    fn replanning_failure(mut self: Box<Self>) -> Failure {
+        self.tracker.mark_timed_out();
         let receipt = Some(Box::new(self.tracker.receipt(&self.coordinator.cluster, &self.quorum)));
         let (got, needed) = (self.tracker.acks(), self.quorum.w());
-        let failure = Failure { got, needed, receipt, ..planned_in_vain(self.effect()) };
-        self.coordinator.tasks.clone().spawn_in(self.place.scope(), self.finish());
+        let failure =
+            Failure { received: got, needed, receipt, ..replanning_exhausted(self.effect()) };
+        self.coordinator.tasks.clone().spawn_in(self.route.scope(), self.finish());
         failure
     }
 
-    fn not_met(&self, code: ErrorCode, receipt: Receipt) -> Failure {
+    fn quorum_failure(&self, code: ErrorCode, receipt: Receipt) -> Failure {
         let (got, durable) = (self.tracker.acks(), self.tracker.tally.durable_acks());
         let when = match code {
-            ErrorCode::DeadlinePassed => "in time",
-            ErrorCode::StaleView => LEFT_BEHIND,
-            _ => "and no more can come",
+            ErrorCode::DeadlinePassed => "before the deadline",
+            ErrorCode::StaleView => STALE_VIEW_REASON,
+            _ => "and no other replica is available",
         };
         Failure {
             code,
             effect: self.effect(),
-            got,
+            received: got,
             needed: self.quorum.w(),
             retry_after_ms: 0,
             detail: format!(
-                "{got} of {} acknowledgements {when}, {durable} of {} fsynced{}{}{}",
+                "received only {got} of {} required acknowledgements {when}, {durable} of \
+                     {} fsynced{}{}{}",
                 self.quorum.w(),
                 self.quorum.dw(),
                 match (self.quorum.sloppy(), self.quorum.pw()) {
@@ -619,21 +669,23 @@ impl Replication {
                     ),
                     (true, 0) | (false, _) => String::new(),
                 },
-                self.tracker.where_counted(),
-                self.outdated_words()
+                self.tracker.joint_quorum_suffix(),
+                self.describe_outdated()
             ),
             receipt: Some(Box::new(receipt)),
         }
     }
 
-    /// Who has the write and did not count as an owner, for the words of an error.
-    fn outdated_words(&self) -> String {
+    /// Returns an error suffix that lists the nodes that stored the write but did not count as
+    /// owners.
+    fn describe_outdated(&self) -> String {
         let named: Vec<String> = self.outdated.iter().map(NodeId::to_string).collect();
         match named.is_empty() {
             true => String::new(),
             false => format!(
-                "; {} stored it, but too few other nodes were heard since the start to tell whether the key still lies there, so \
-                 that does not count: start the others, or remove those that will not return (atoll cluster leave --dead)",
+                "; {} stored the write but did not count: too few other nodes have \
+                     responded since startup to confirm ownership of the key. Start the other \
+                     nodes, or remove those that will not return (`atoll cluster leave --dead`)",
                 named.join(" and ")
             ),
         }

@@ -1,10 +1,11 @@
-//! The last sessions of a counter, shared out among its users.
+//! Per-user quotas on the sessions of a nearly full counter.
 //!
-//! A counter keeps each session for ever, so it has room for [`SESSIONS_MAX`] of them. Half of the room is for whoever comes. Of
-//! the other half a node gives each user [`SESSIONS_PER_USER`], so that nobody takes the last ones from all others. Whoever
-//! gets none still counts, without a number.
+//! A counter keeps its sessions permanently and holds at most [`SESSIONS_MAX`]. The first half is
+//! first come, first served. Of the second half, each node grants a user at most
+//! [`SESSIONS_PER_USER`], so that one user cannot exhaust them. A user over quota can still
+//! increment without a sequence number.
 //!
-//! What was given is remembered in memory: a node that starts anew begins anew.
+//! Usage is tracked in memory and resets when the node restarts.
 
 use std::collections::BTreeMap;
 
@@ -12,30 +13,30 @@ use atoll_antientropy::SESSIONS_MAX;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// So many of a counter's last sessions may a user begin at one node. A counter has three owners mostly, and each may give as
-/// many: together less than a third of what is shared out.
+/// Sessions from a counter's second half that one user may start per node. With the usual three
+/// owners, a user can take less than a third of that half in total.
 pub const SESSIONS_PER_USER: usize = SESSIONS_MAX / 20;
 
-/// So many users of crowded counters are remembered, each with the row of one; then all are forgotten.
-const REMEMBERED_MAX: usize = 4096;
+/// Maximum number of (user, row) pairs tracked. All are cleared when the limit is reached.
+const TRACKED_QUOTAS_MAX: usize = 4096;
 
-/// Who has begun how many of the last sessions, by user and row.
+/// The number of quota-limited sessions started, by user and row.
 #[derive(Default)]
 pub(crate) struct SessionQuotas(Mutex<BTreeMap<(u128, Bytes), usize>>);
 
 impl SessionQuotas {
-    /// Whether a user may begin that many more in this row. Then they count as begun.
+    /// Charges `sessions` to the user's quota for this row. Returns false if that would exceed it.
     pub(crate) fn take(&self, user: u128, row: &Bytes, sessions: usize) -> bool {
-        let mut given = self.0.lock();
+        let mut usage = self.0.lock();
         let key = (user, row.clone());
-        let after = given.get(&key).copied().unwrap_or(0) + sessions;
+        let after = usage.get(&key).copied().unwrap_or(0) + sessions;
         if after > SESSIONS_PER_USER {
             return false;
         }
-        if given.len() >= REMEMBERED_MAX {
-            given.clear();
+        if usage.len() >= TRACKED_QUOTAS_MAX {
+            usage.clear();
         }
-        given.insert(key, after);
+        usage.insert(key, after);
         true
     }
 }
@@ -45,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_user_has_a_share_of_each_counter() {
+    fn quota_applies_per_user_and_per_counter() {
         let (quotas, visits, likes) =
             (SessionQuotas::default(), Bytes::from("visits"), Bytes::from("likes"));
         assert!(quotas.take(1, &visits, SESSIONS_PER_USER - 1));
@@ -56,11 +57,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn number_of_tracked_quotas_is_bounded() {
         let quotas = SessionQuotas::default();
-        for user in 0..2 * REMEMBERED_MAX as u128 {
+        for user in 0..2 * TRACKED_QUOTAS_MAX as u128 {
             assert!(quotas.take(user, &Bytes::from("visits"), 1));
         }
-        assert!(quotas.0.lock().len() <= REMEMBERED_MAX);
+        assert!(quotas.0.lock().len() <= TRACKED_QUOTAS_MAX);
     }
 }

@@ -1,133 +1,138 @@
-//! One step of a write: an owner or a fallback is asked to keep its delta, or the own disk does.
+//! Writes a delta to one replica: a remote owner, a fallback or the local disk.
 //!
-//! How many such answers a write needs is counted in `replicate.rs`.
+//! `replicate.rs` counts the responses toward the quorum.
 
 use std::sync::Arc;
 
 use atoll_ring::NodeId;
-use atoll_transport::{Boxed, CallError};
-use atoll_wire::{Ack, ErrorCode, Outcome, Replicate, Reply, Request};
+use atoll_transport::{BoxFuture, CallError};
+use atoll_wire::{AckLevel, ErrorCode, ReplicaOutcome, ReplicateRequest, Reply, Request};
 
 use super::Coordinator;
 use crate::{
-    replica::{fence, place::Place},
-    request::{Due, peer_latency::Leg},
-    storage::commit::Ticket,
+    replica::{fence, route::KeyRoute},
+    request::{RequestContext, peer_latency::Hop},
+    storage::commit::CommitTicket,
 };
 
-/// One answer to one question.
-pub(super) struct Step {
-    pub(super) who: Who,
-    pub(super) asked: Ack,
-    pub(super) outcome: Result<Kept, Refusal>,
+/// One replica's response to a write.
+pub(super) struct ReplicaResponse {
+    pub(super) target: WriteTarget,
+    pub(super) requested_ack: AckLevel,
+    pub(super) outcome: Result<StoredAs, ReplicaRefusal>,
 }
 
-/// A replica has what it was asked to keep.
+/// The role in which a replica stored the write.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kept {
-    /// As whoever it was asked as.
-    AsAsked,
-    /// As a fallback, whoever it was asked as: it has lost memory and may be no owner any more.
-    AsFallback,
+pub(super) enum StoredAs {
+    /// In the requested role.
+    Requested,
+    /// As a fallback regardless of the request, because it lost data and may no longer be an owner.
+    Fallback,
 }
 
-impl Kept {
-    pub(super) fn of(may_be_outdated: bool) -> Kept {
-        if may_be_outdated { Kept::AsFallback } else { Kept::AsAsked }
+impl StoredAs {
+    pub(super) fn new(may_be_outdated: bool) -> StoredAs {
+        if may_be_outdated { StoredAs::Fallback } else { StoredAs::Requested }
     }
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Who {
+pub(super) enum WriteTarget {
     Owner(NodeId),
-    /// A fallback, and the owner in whose seat it votes.
-    StandIn(NodeId, NodeId),
-    /// Our own hint for an owner; no vote.
+    /// A fallback, and the owner that it substitutes for.
+    Fallback(NodeId, NodeId),
+    /// A local hint for an owner. Does not count toward the quorum.
     Hint(NodeId),
 }
 
-pub(super) enum Refusal {
-    /// No connection, or it broke, or the node is stopping: a hint will bring it the write.
+pub(super) enum ReplicaRefusal {
+    /// The connection is missing or broke, or the node is stopping. A hint will deliver the write.
     Unreachable,
-    /// It may keep no more hints.
+    /// The replica's hint storage is full.
     HintsFull,
-    /// It answered no.
+    /// The replica rejected the write.
     Refused,
-    /// It knows that the partition has changed since this was planned; by now we know too, unless nobody told us in time.
+    /// The replica reported that the partition changed after planning. This node has the new view
+    /// too, unless fetching it timed out.
     Stale,
 }
 
-impl Refusal {
-    pub(super) fn outcome(&self) -> Outcome {
+impl ReplicaRefusal {
+    pub(super) fn outcome(&self) -> ReplicaOutcome {
         match self {
-            Refusal::Unreachable => Outcome::Down,
-            Refusal::HintsFull => Outcome::HintsFull,
-            Refusal::Refused | Refusal::Stale => Outcome::Refused,
+            ReplicaRefusal::Unreachable => ReplicaOutcome::Down,
+            ReplicaRefusal::HintsFull => ReplicaOutcome::HintsFull,
+            ReplicaRefusal::Refused | ReplicaRefusal::Stale => ReplicaOutcome::Refused,
         }
     }
 }
 
-/// Waits for the own disk.
-pub(super) fn own_step(
+/// Waits for the local commit.
+pub(super) fn await_local_commit(
     coordinator: &Arc<Coordinator>,
-    who: Who,
-    asked: Ack,
-    ticket: Ticket,
-) -> Boxed<Step> {
+    target: WriteTarget,
+    requested_ack: AckLevel,
+    ticket: CommitTicket,
+) -> BoxFuture<ReplicaResponse> {
     let coordinator = coordinator.clone();
     Box::pin(async move {
-        let outcome = ticket.done().await.map_err(|_| Refusal::Unreachable);
-        let outcome = outcome.map(|()| Kept::of(coordinator.replica.lifecycle.may_be_outdated()));
-        Step { who, asked, outcome }
+        let outcome = ticket.done().await.map_err(|_| ReplicaRefusal::Unreachable);
+        let outcome =
+            outcome.map(|()| StoredAs::new(coordinator.replica.lifecycle.may_be_outdated()));
+        ReplicaResponse { target, requested_ack, outcome }
     })
 }
 
-/// Asks another node, and learns from how it answers.
-pub(super) fn other_step(
+/// Sends the write to a remote replica, and updates the failure detector and latency statistics.
+pub(super) fn send_to_replica(
     coordinator: &Arc<Coordinator>,
-    who: Who,
-    place: &Place,
-    replicate: Replicate,
-    due: Due,
-) -> Boxed<Step> {
-    let asked = replicate.ack;
-    let (Who::Owner(to) | Who::StandIn(to, _) | Who::Hint(to)) = who;
+    target: WriteTarget,
+    route: &KeyRoute,
+    replicate: ReplicateRequest,
+    ctx: RequestContext,
+) -> BoxFuture<ReplicaResponse> {
+    let requested_ack = replicate.ack;
+    let (WriteTarget::Owner(to) | WriteTarget::Fallback(to, _) | WriteTarget::Hint(to)) = target;
     let coordinator = coordinator.clone();
-    let envelope = place.envelope(&coordinator.cluster, due);
-    let (planned, sent) = (place.epoch(), coordinator.clock.now());
-    let call = coordinator.cluster.ask(to, envelope, Request::Replicate(replicate));
+    let envelope = route.envelope(&coordinator.cluster, ctx);
+    let (planned, sent) = (route.epoch(), coordinator.clock.now());
+    let call = coordinator.cluster.call_batched(to, envelope, Request::Replicate(replicate));
     Box::pin(async move {
-        let answer = call.await;
-        coordinator.cluster.failure_detector.learn(to, &answer);
-        let outcome = match answer {
-            Ok((_, Reply::Replicated(done))) if done.durable || asked == Ack::Written => {
+        let response = call.await;
+        coordinator.cluster.failure_detector.record_result(to, &response);
+        let outcome = match response {
+            Ok((_, Reply::Replicated(done)))
+                if done.durable || requested_ack == AckLevel::Written =>
+            {
                 let now = coordinator.clock.now();
                 coordinator.cluster.restart_fence.observe(to, done.fence);
-                coordinator.peer_latencies.add(to, Leg::from(asked), now - sent);
-                coordinator.cluster.failure_detector.stored(to, now);
-                coordinator.traces.note_of_others(due, done.trace);
-                Ok(Kept::of(done.may_be_outdated))
+                coordinator.peer_latencies.add(to, Hop::from(requested_ack), now - sent);
+                coordinator.cluster.failure_detector.record_write_ack(to, now);
+                coordinator.traces.merge_remote(ctx, done.trace);
+                Ok(StoredAs::new(done.may_be_outdated))
             }
-            // somebody who knows less than we do is of no more use than one who is down
+            // A rejection from a replica with an older view is handled as an ordinary failure
+            // below.
             Ok((epoch, Reply::Failed(failure)))
                 if failure.code == ErrorCode::StaleView && epoch > planned =>
             {
-                fence::catch_up(&coordinator.cluster, to, epoch, due.deadline).await;
-                Err(Refusal::Stale)
+                fence::catch_up(&coordinator.cluster, to, epoch, ctx.deadline).await;
+                Err(ReplicaRefusal::Stale)
             }
             Ok((_, Reply::Failed(failure))) => Err(match failure.code {
-                ErrorCode::HintsFull => Refusal::HintsFull,
-                ErrorCode::Stopping | ErrorCode::Rising => Refusal::Unreachable,
-                _ => Refusal::Refused,
+                ErrorCode::HintsFull => ReplicaRefusal::HintsFull,
+                ErrorCode::Stopping | ErrorCode::Starting => ReplicaRefusal::Unreachable,
+                _ => ReplicaRefusal::Refused,
             }),
-            Ok(_) => Err(Refusal::Refused),
+            Ok(_) => Err(ReplicaRefusal::Refused),
             Err(
                 CallError::Down(_)
                 | CallError::Lost(_)
                 | CallError::Overloaded
                 | CallError::Unsendable(_),
-            ) => Err(Refusal::Unreachable),
+            ) => Err(ReplicaRefusal::Unreachable),
         };
-        Step { who, asked, outcome }
+        ReplicaResponse { target, requested_ack, outcome }
     })
 }

@@ -1,252 +1,288 @@
-//! The life of a PUT or DELETE, seen from its coordinator.
+//! The coordinator's write path, for puts and deletes.
 //!
-//! It starts when a request arrives at an owner of the key. In the key's turn the change gets its event and is joined
-//! into the own record; the delta goes to the other owners while the own fsync runs. Each answer moves the tally. At `w`
-//! answers the client hears "stored"; if `w` has become impossible, or time is over, it hears how far we came.
+//! A write starts when a request arrives at an owner of the key. The local write assigns the change
+//! an event and joins it into the local record. The delta is sent to the other owners while the
+//! local fsync runs. The client gets a success after `w` acknowledgements. If `w` becomes
+//! unreachable or the deadline passes, it gets an error that reports the progress.
 //!
-//! For an owner that is known to be down, or has been silent for a quarter of the time, a fallback is asked, if the
-//! request is sloppy: it keeps the delta as a hint and so fills the owner's seat. Owners that have missed the write and
-//! for which nobody stands in leave a hint behind here.
+//! If the quorum is sloppy, a fallback substitutes for each owner that is known to be down or has
+//! not responded within a quarter of the timeout. The fallback stores the delta as a hint and fills
+//! that owner's slot. The coordinator stores a hint for each owner that missed the write and has no
+//! fallback.
 //!
-//! If the partition changes before the change has its event, everything begins again with the new view. Afterwards the same
-//! event goes to the owners of the new view ([`super::replicate`]): one request makes one event.
+//! If the partition changes before the event is assigned, the write restarts with the new view. If
+//! it changes later, the same event is sent to the new owners ([`super::replicate`]), so one
+//! request never creates more than one event.
 //!
-//! A node that does not own the key hands the request to one that does. If none can be reached a fallback coordinates:
-//! its own copy is then the hint for the partition's first owner.
+//! A node that does not own the key forwards the request to an owner. If none is reachable, a
+//! fallback coordinates and stores its local copy as a hint for the partition's first owner.
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_antientropy::{Context, Operation};
-use atoll_ring::{Level, Quorum, QuorumRequest};
+use atoll_antientropy::{CausalContext, Operation};
+use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use atoll_wire::{
-    BucketId, Deed, Effect, ErrorCode, Failure, Reply, Stored, Write, limits::TTL_MS_MAX,
+    BucketId, ErrorCode, Failure, Reply, TraceEvent, WriteEffect, WriteRequest, WriteResponse,
+    limits::TTL_MS_MAX,
 };
 use bytes::Bytes;
 
 use super::{
-    Coordinator, PLANS_MAX, fallbacks::Fallbacks, forward::Forward, local_write::Seat,
-    planned_in_vain, replicate::Replication, response_tracker::ResponseTracker,
+    Coordinator, PLANS_MAX, fallbacks::Fallbacks, forward::ForwardOutcome,
+    local_write::ReplicaSlot, replanning_exhausted, replicate::Replication,
+    response_tracker::ResponseTracker,
 };
 use crate::{
     mutation::{self, Mutation},
     replica::{
         self, LocalReplica,
-        place::{Place, check_value},
+        route::{KeyRoute, check_value},
         strong::is_strong,
     },
-    request::{Due, HOP_LIMIT, failed, trace::Traced},
+    request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
     strong,
 };
 
-/// A change somebody wants.
-pub(crate) struct Change {
-    pub(crate) request: Write,
+/// A write request with its decoded operation.
+pub(crate) struct PendingWrite {
+    pub(crate) request: WriteRequest,
     pub(crate) operation: Operation,
-    /// If it is the node's own delete of what has expired by this time. It takes away nothing else.
+    /// Set for an internal delete that removes only the values that expired by this time.
     pub(crate) expired_by_ms: Option<u64>,
 }
 
-impl Change {
-    fn of(request: Write, replica: &LocalReplica, due: Due) -> Result<Self, Failure> {
+impl PendingWrite {
+    fn from_request(
+        request: WriteRequest,
+        replica: &LocalReplica,
+        ctx: RequestContext,
+    ) -> Result<Self, Failure> {
         let mut operation = Operation::decode(&request.operation).map_err(|error| {
-            let detail = format!("the operation cannot be read: {error}");
+            let detail = format!("cannot decode the operation: {error}");
             Failure::refused(ErrorCode::BadOperation, detail)
         })?;
         if let Operation::Put { expires_ms, .. } = &mut operation {
-            let of_bucket = || replica.buckets.known(due.bucket)?.definition.properties.ttl_ms;
-            match request.ttl_ms.or_else(of_bucket) {
-                None => {} // as the operation says: a value that is put again keeps its end
-                Some(Write::FOR_EVER) => *expires_ms = None,
+            let bucket_ttl = || replica.buckets.entry(ctx.bucket)?.definition.properties.ttl_ms;
+            match request.ttl_ms.or_else(bucket_ttl) {
+                // Keep the operation's expiry, so that a rewritten value retains its expiry time.
+                None => {}
+                Some(WriteRequest::NO_EXPIRY) => *expires_ms = None,
                 Some(ttl) if ttl == 0 || ttl > TTL_MS_MAX => {
-                    let detail = "a time to live is above 0 and at most a hundred years";
+                    let detail = "the TTL must be greater than 0 and at most 100 years";
                     return Err(Failure::refused(ErrorCode::BadOperation, detail));
                 }
                 Some(ttl) => *expires_ms = Some(replica.clock.wall_ms().saturating_add(ttl)),
             }
         }
-        Ok(Change { request, operation, expired_by_ms: None })
+        Ok(PendingWrite { request, operation, expired_by_ms: None })
     }
 
-    /// About as many bytes as a state of it alone has.
+    /// Returns the approximate size of a state that contains only this change.
     pub(crate) fn bytes(&self) -> usize {
-        let Write { key, context, operation, .. } = &self.request;
+        let WriteRequest { key, context, operation, .. } = &self.request;
         key.len() + context.len() + operation.len()
     }
 }
 
-/// Makes the change on `w` of the key's owners. Answers as soon as that is certain or has become impossible.
-pub(crate) async fn write(coordinator: Arc<Coordinator>, request: Write, due: Due) -> Reply {
-    let began = coordinator.clock.now();
-    if is_strong(&coordinator.replica, due.bucket) {
-        return Box::pin(strong::write::answer_to(&coordinator.strong, request.into(), due)).await;
+/// Applies a write on `w` of the key's owners. Returns as soon as the quorum is met or becomes
+/// impossible.
+pub(crate) async fn write(
+    coordinator: Arc<Coordinator>,
+    request: WriteRequest,
+    ctx: RequestContext,
+) -> Reply {
+    let started_at = coordinator.clock.now();
+    if is_strong(&coordinator.replica, ctx.bucket) {
+        return Box::pin(strong::write::handle_write(&coordinator.strong, request.into(), ctx))
+            .await;
     }
-    let outcome = match Change::of(request, &coordinator.replica, due) {
-        Ok(change) => try_write(&coordinator, change, due).await,
+    let outcome = match PendingWrite::from_request(request, &coordinator.replica, ctx) {
+        Ok(change) => try_write(&coordinator, change, ctx).await,
         Err(failure) => Err(failure),
     };
     match outcome {
-        Ok(Answer::Stored(stored)) => {
-            coordinator.request_stats.wrote(coordinator.clock.now() - began);
+        Ok(WriteOutcome::Stored(stored)) => {
+            coordinator.request_stats.record_write(coordinator.clock.now() - started_at);
             Reply::Written(stored)
         }
-        Ok(Answer::Elsewhere(reply)) => reply,
+        Ok(WriteOutcome::Forwarded(reply)) => reply,
         Err(failure) => {
-            coordinator.request_stats.missed(&failure);
+            coordinator.request_stats.record_failure(&failure);
             failed(failure)
         }
     }
 }
 
-/// Deletes the expired values of a key that this node owns. The other owners hear of it as of any delete. Whether there were any,
-/// and the delete is fsynced.
+/// Deletes the expired values of a key that this node owns, replicating it like any other delete.
+/// Returns true if there were expired values and the delete is fsynced.
 pub(crate) async fn expire(coordinator: &Arc<Coordinator>, bucket: BucketId, key: Bytes) -> bool {
     let expired_by_ms = coordinator
         .cluster
         .hybrid_clock
-        .past_for_most_ms(&*coordinator.clock, coordinator.cluster.others().len());
-    let (w, sloppy) = (Some(Level::Count(1)), Some(false));
+        .majority_past_ms(&*coordinator.clock, coordinator.cluster.others().len());
+    let (w, sloppy) = (Some(ConsistencyLevel::Count(1)), Some(false));
     let quorum = QuorumRequest { w, dw: w, sloppy, ..QuorumRequest::default() };
-    let request = Write::new(key, quorum, &Operation::Clear);
-    let change = Change { request, operation: Operation::Clear, expired_by_ms };
-    let deadline = coordinator.clock.now() + HOP_LIMIT;
-    let due = Due { deadline, operation: 0, bucket, traced: Traced::No };
-    expired_by_ms.is_some() && try_write(coordinator, change, due).await.is_ok()
+    let request = WriteRequest::new(key, quorum, &Operation::Clear);
+    let change = PendingWrite { request, operation: Operation::Clear, expired_by_ms };
+    let deadline = coordinator.clock.now() + HOP_TIMEOUT;
+    let ctx = RequestContext { deadline, operation: 0, bucket, traced: TraceHandle::Off };
+    expired_by_ms.is_some() && try_write(coordinator, change, ctx).await.is_ok()
 }
 
-enum Answer {
-    Stored(Stored),
-    Elsewhere(Reply),
+enum WriteOutcome {
+    Stored(WriteResponse),
+    Forwarded(Reply),
 }
 
 async fn try_write(
     coordinator: &Arc<Coordinator>,
-    change: Change,
-    due: Due,
-) -> Result<Answer, Failure> {
+    change: PendingWrite,
+    ctx: RequestContext,
+) -> Result<WriteOutcome, Failure> {
     for _ in 0..PLANS_MAX {
-        match try_planned(coordinator, &change, due).await {
+        match try_planned(coordinator, &change, ctx).await {
             Err(failure)
                 if failure.code == ErrorCode::StaleView
-                    && failure.effect == Effect::NotApplied
-                    && coordinator.clock.now() < due.deadline => {}
+                    && failure.effect == WriteEffect::NotApplied
+                    && coordinator.clock.now() < ctx.deadline => {}
             outcome => return outcome,
         }
     }
-    Err(planned_in_vain(Effect::NotApplied))
+    Err(replanning_exhausted(WriteEffect::NotApplied))
 }
 
-/// A write that is planned: where its key lives, what it needs, and what its writer has seen.
-pub(super) struct Planned<'a> {
+/// A write with its route, quorum and causal context resolved against one view.
+pub(super) struct PlannedWrite<'a> {
     pub(super) coordinator: &'a Arc<Coordinator>,
-    pub(super) change: &'a Change,
-    pub(super) due: Due,
-    pub(super) place: Place,
+    pub(super) change: &'a PendingWrite,
+    pub(super) ctx: RequestContext,
+    pub(super) route: KeyRoute,
     pub(super) quorum: Quorum,
-    /// In which capacity this node keeps its own copy.
-    pub(super) seat: Seat,
-    /// What the writer says that it has seen.
-    pub(super) context: Context,
-    /// What its session has seen of the key, if it is in one.
-    pub(super) session: Option<Context>,
+    /// The role in which this node stores its local copy.
+    pub(super) slot: ReplicaSlot,
+    /// The causal context supplied by the writer.
+    pub(super) context: CausalContext,
+    /// The session's context for the key, if the write is part of a session.
+    pub(super) session: Option<CausalContext>,
 }
 
-/// Makes the change as the present view says. Stale and not applied, if the view has changed before there was an event.
+/// Makes one attempt under the current view. Fails with `StaleView` and no effect if the view
+/// changes before the event is assigned.
 async fn try_planned(
     coordinator: &Arc<Coordinator>,
-    change: &Change,
-    due: Due,
-) -> Result<Answer, Failure> {
-    let mut write = Planned::of(coordinator, change, due)?;
-    coordinator.traces.note(due, Deed::Planned);
-    if !write.place.owners(write.quorum.n()).contains(coordinator.cluster.id) {
-        match Box::pin(write.hand_over()).await? {
-            Forward::Answered(reply) => return Ok(Answer::Elsewhere(reply)),
-            Forward::Here => write.seat = Seat::StandsInFor(write.place.first_owner()),
+    change: &PendingWrite,
+    ctx: RequestContext,
+) -> Result<WriteOutcome, Failure> {
+    let mut write = PlannedWrite::new(coordinator, change, ctx)?;
+    coordinator.traces.record(ctx, TraceEvent::Planned);
+    if !write.route.owners(write.quorum.n()).contains(coordinator.cluster.id) {
+        match Box::pin(write.forward()).await? {
+            ForwardOutcome::Answered(reply) => return Ok(WriteOutcome::Forwarded(reply)),
+            ForwardOutcome::CoordinateLocally => {
+                write.slot = ReplicaSlot::FallbackFor(write.route.first_owner())
+            }
         }
     }
-    if let Err(failure) = write.is_taken_here() {
-        return Box::pin(write.find_another_node(failure)).await;
+    if let Err(failure) = write.check_local_acceptance() {
+        return Box::pin(write.forward_after_refusal(failure)).await;
     }
-    let mut fallbacks = Fallbacks::beside(&coordinator.cluster, &write.place, &write.quorum);
+    let mut fallbacks =
+        Fallbacks::excluding_local(&coordinator.cluster, &write.route, &write.quorum);
     let tracker = ResponseTracker::open(&write, &mut fallbacks)?;
     let prior = write.read_before().await?;
     if coordinator.replica.disk.is_full() {
         return Err(replica::overloaded());
     }
-    write.lease().await?;
-    coordinator.traces.note(due, Deed::Leased);
-    let too_early = match mutation::is_on(Mutation::DotOutsideTurn) {
+    write.reserve_counters().await?;
+    coordinator.traces.record(ctx, TraceEvent::CounterReserved);
+    let premature_read = match mutation::is_on(Mutation::DotOutsideCriticalSection) {
         true => {
-            let own = write.copy_to_change(&prior)?;
+            let own = write.read_for_change(&prior)?;
             tokio::time::sleep(Duration::from_millis(2)).await;
             Some(own)
         }
         false => None,
     };
-    coordinator.traces.note(due, Deed::TurnBegun);
-    let turn = write.take_turn(prior, too_early)?;
-    coordinator.traces.note(due, Deed::Queued);
+    coordinator.traces.record(ctx, TraceEvent::LocalWriteStarted);
+    let local_write = write.apply_locally(prior, premature_read)?;
+    coordinator.traces.record(ctx, TraceEvent::Queued);
     if change.expired_by_ms.is_none() {
         coordinator.request_stats.count_write();
     }
-    Replication::start(write, turn, tracker, fallbacks).until_decided().await.map(Answer::Stored)
+    Replication::start(write, local_write, tracker, fallbacks)
+        .wait_for_quorum()
+        .await
+        .map(WriteOutcome::Stored)
 }
 
-impl<'a> Planned<'a> {
-    fn of(
+impl<'a> PlannedWrite<'a> {
+    fn new(
         coordinator: &'a Arc<Coordinator>,
-        change: &'a Change,
-        due: Due,
+        change: &'a PendingWrite,
+        ctx: RequestContext,
     ) -> Result<Self, Failure> {
-        let place = Place::of(&coordinator.replica, due.bucket, change.request.key.clone())?;
-        check(&place, &change.operation)?;
-        let quorum = super::quorum(&change.request.quorum, &place)?;
-        let context = place.open(&coordinator.cluster, change.request.context.clone())?;
+        let route = KeyRoute::new(&coordinator.replica, ctx.bucket, change.request.key.clone())?;
+        check(&route, &change.operation)?;
+        let quorum = super::quorum(&change.request.quorum, &route)?;
+        let context = route.open_context(&coordinator.cluster, change.request.context.clone())?;
         let session = match change.request.session.clone() {
-            Some(_) if mutation::is_on(Mutation::ForgetSession) => Some(Context::new()),
-            Some(token) => Some(place.open(&coordinator.cluster, token)?),
+            Some(_) if mutation::is_on(Mutation::ForgetSession) => Some(CausalContext::new()),
+            Some(token) => Some(route.open_context(&coordinator.cluster, token)?),
             None => None,
         };
-        Ok(Planned { coordinator, change, due, place, quorum, seat: Seat::Owner, context, session })
+        Ok(PlannedWrite {
+            coordinator,
+            change,
+            ctx,
+            route,
+            quorum,
+            slot: ReplicaSlot::Owner,
+            context,
+            session,
+        })
     }
 
-    /// Whether this node may make the change: its disk has room, and its clock is right if that matters.
-    fn is_taken_here(&self) -> Result<(), Failure> {
+    /// Checks that this node can accept the write: it has disk space and, if the operation uses
+    /// timestamps, an accurate clock.
+    fn check_local_acceptance(&self) -> Result<(), Failure> {
         let (coordinator, operation) = (self.coordinator, &self.change.operation);
         let is_expiry = self.change.expired_by_ms.is_some();
-        let stamps = match operation.goes_by_time(self.place.kind) && !is_expiry {
+        let stamps = match operation.depends_on_clock(self.route.kind) && !is_expiry {
             true => {
                 coordinator.cluster.hybrid_clock.check(coordinator.cluster.id, &*coordinator.clock)
             }
             false => Ok(()),
         };
-        coordinator.replica.takes_change(operation.only_removes()).and(stamps)
+        coordinator.replica.check_change_allowed(operation.only_removes()).and(stamps)
     }
 
-    /// This node may not, and another one may. If none does, this is the reason.
-    async fn find_another_node(&self, failure: Failure) -> Result<Answer, Failure> {
-        if !matches!(failure.code, ErrorCode::ReadOnly | ErrorCode::ClockOff) {
+    /// Forwards a write that this node cannot accept. Returns `failure` if no other node accepts
+    /// it.
+    async fn forward_after_refusal(&self, failure: Failure) -> Result<WriteOutcome, Failure> {
+        if !matches!(failure.code, ErrorCode::ReadOnly | ErrorCode::ClockSkew) {
             return Err(failure);
         }
-        match self.hand_over().await {
-            Ok(Forward::Answered(reply)) => Ok(Answer::Elsewhere(reply)),
-            Err(other) if other.effect != Effect::NotApplied => Err(other),
-            Ok(Forward::Here) | Err(_) => Err(failure),
+        match self.forward().await {
+            Ok(ForwardOutcome::Answered(reply)) => Ok(WriteOutcome::Forwarded(reply)),
+            Err(forward_failure) if forward_failure.effect != WriteEffect::NotApplied => {
+                Err(forward_failure)
+            }
+            Ok(ForwardOutcome::CoordinateLocally) | Err(_) => Err(failure),
         }
     }
 }
 
-/// Whether an operation is one for this bucket, and not too large.
-fn check(place: &Place, operation: &Operation) -> Result<(), Failure> {
-    if !operation.suits(place.kind) {
+/// Checks that an operation matches the bucket's kind and is not too large.
+fn check(route: &KeyRoute, operation: &Operation) -> Result<(), Failure> {
+    if !operation.is_valid_for(route.kind) {
         let detail = format!(
-            "the bucket holds values of the kind `{}`, and this is no operation on one; the values of a bucket are of one kind",
-            place.kind
+            "the operation is not valid for this bucket, whose values are all of kind `{}`",
+            route.kind
         );
         return Err(Failure::refused(ErrorCode::WrongKind, detail));
     }
     match operation {
-        Operation::Put { value, .. } => check_value(value, place),
-        _ => Ok(()), // the frame's cap bounds the rest, and the operation its parts
+        Operation::Put { value, .. } => check_value(value, route),
+        _ => Ok(()), // Other operations are bounded by the frame size and their own limits.
     }
 }

@@ -1,23 +1,26 @@
-//! The membership log of a real cluster: a Raft group of up to five voters, by openraft.
+//! The production membership log: a Raft group of up to five voters, built on openraft.
 //!
-//! The voters are members of the ring that the view names. Nobody else runs any of this: others pass proposals on to a
-//! voter and get views from whoever has them. Data never waits for it. A node serves from the view on its disk, and the
-//! group begins behind its back.
+//! The voters are ring members designated by the view. Other nodes do not run Raft: they send
+//! proposals to a voter and pull views from any peer. Data requests never wait for the log. A node
+//! serves from the view on its disk while the group starts in the background.
 //!
 //! ```text
-//!   propose ─▶ leader: entry ─▶ majority: entry fsynced ─▶ applied on each voter's own view ─▶ Node::adopt ─▶ the others pull
+//!   propose ─▶ leader appends ─▶ majority fsyncs ─▶ voters apply ─▶ Node::adopt ─▶ peers pull
 //! ```
 //!
-//! **Who votes under which name.** A member of the group is a node *with a number* (`Member`), which the view calls its
-//! incarnation. A vote that is forgotten can be given twice, so a node that has lost memory must never vote as who it was. It
-//! gets the next number, through this very log (`identity`), and whoever leads takes the new member in and drops the old one
-//! (`voters`). A loss that goes unnoticed is covered by `rejoin`, which runs after every start.
+//! **Voter identity.** A group member (`RaftMember`) is a node plus a voter ID, which the view
+//! stores as the node's incarnation. A forgotten vote could be cast twice, so a node that has lost
+//! data must never vote under its old ID. It obtains the next ID through this log (`identity`), and
+//! the leader adds the new member and removes the old one (`voters`). Undetected data loss is
+//! covered by `rejoin`, which runs after every start.
 //!
-//! **How a group begins.** The voters of the first view, each with an empty log in its first life, all write down the same
-//! group. Whoever leads first puts the view into the log (`Line::First`), so that a log is whole in itself.
+//! **Bootstrap.** The voters of the initial view, each with an empty log and its first voter ID,
+//! all initialize the same group. The first leader appends the view (`LogPayload::InitialView`),
+//! which makes the log self-contained.
 //!
-//! `storage` is what a voter keeps, `network` what voters say to each other, `voters` how they are exchanged, `regroup` the way
-//! out when most of them have lost their votes, [`recover`] that when most of them are gone.
+//! `storage` persists a voter's state, `network` carries Raft messages, and `voters` changes the
+//! voter set. `regroup` recovers when most voters have lost their votes, and [`recover`] when most
+//! voters are permanently lost.
 
 use std::{
     collections::BTreeSet,
@@ -25,18 +28,18 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Command, Epoch, NodeId, Rejected, View};
-use atoll_transport::Boxed;
+use atoll_ring::{Epoch, MembershipCommand, NodeId, Rejected, View};
+use atoll_transport::BoxFuture;
 use bytes::Bytes;
 use openraft::{Config, EmptyNode, Raft, ServerState, SnapshotPolicy};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Semaphore, time::Instant};
 
-use super::{LogStanding, Membership, MembershipLog, NotProposed, identity};
+use super::{LogStatus, Membership, MembershipLog, MembershipProposeError, identity};
 use crate::{
     cluster::Cluster,
-    storage::{StoreError, commit::Disk},
+    storage::{StoreError, commit::CommitQueue},
 };
 
 mod network;
@@ -47,56 +50,57 @@ mod runtime;
 mod storage;
 mod voters;
 
-pub(crate) use recover::{Alone, alone};
-pub use recover::{CannotRecover, recover};
+pub use recover::{RecoverError, recover};
+pub(crate) use recover::{SingleVoterLog, single_voter_log};
 
-use network::{Question, Ways};
-use storage::{Kept, LogStore, Machine};
+use network::{RaftRpc, VoterClientFactory};
+use storage::{DurableLog, LogStore, ViewStateMachine};
 
-/// Pause between two heartbeats of whoever leads, and how long a voter may take to answer one. A voter that syncs a vote or
-/// an entry answers nothing meanwhile, and on a machine whose processors are all taken that takes its time: with a quarter
-/// of a second, and elections after 1.5 to 3 s, nobody was ever elected once a sync took 1.2 s. Now that needs 2 s.
+/// The leader's heartbeat interval, which is also the timeout for a response. A voter does not
+/// respond while it syncs a vote or an entry, which can be slow on a busy machine. With 250 ms and
+/// an election timeout of 1.5 to 3 s, no leader was ever elected once a sync took 1.2 s. The
+/// current values tolerate syncs of up to 2 s.
 const HEARTBEAT_MS: u64 = 600;
 
-/// After so long without one, and no longer than the second, a voter stands for election. Well above the time in which QUIC
-/// finds out about a lost packet or a changed path, so that the network's hiccups do not cost a leader.
+/// The minimum and maximum election timeout. Both are well above the time that QUIC needs to detect
+/// a lost packet or a path change, so brief network problems do not trigger an election.
 const ELECTION_MS: (u64, u64) = (2000, 4000);
 
-/// How long a snapshot of the largest view may take.
+/// Timeout for installing a snapshot of the largest possible view.
 const SNAPSHOT_MS: u64 = 5000;
 
-/// Entries after which the log is cut. A view holds all that they say.
-const CUT_AFTER: u64 = 128;
+/// Number of entries after which the log is compacted. The view serves as the snapshot.
+const SNAPSHOT_INTERVAL_ENTRIES: u64 = 128;
 
-/// Entries kept beyond that, for voters that are a little behind.
-const KEEP: u64 = 32;
+/// Entries retained after compaction, for voters that lag slightly.
+const RETAINED_ENTRIES: u64 = 32;
 
-/// Entries in one message. The largest command fills a quarter of a frame.
+/// Maximum entries per message. The largest command fills a quarter of a frame.
 const ENTRIES_MAX: u64 = 4;
 
-/// How long a proposal waits for somebody to lead. An election that goes wrong once fits in.
-const LEADER_LIMIT: Duration = Duration::from_secs(8);
+/// Time that a proposal waits for a leader. It allows for one failed election.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long whoever leads waits for a majority before it refuses, with nothing done.
-const MAJORITY_LIMIT: Duration = Duration::from_secs(3);
+/// Time that the leader waits to confirm a majority before it rejects a proposal without effect.
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Between two attempts to hear from a majority within that time.
-const MAJORITY_PAUSE: Duration = Duration::from_millis(100);
+/// Delay between attempts to confirm a majority.
+const MAJORITY_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How long it waits for one to take an entry. Past that nobody knows what will become of it.
-const AGREE_LIMIT: Duration = Duration::from_secs(5);
+/// Time that the leader waits for an entry to commit. After that, the outcome is unknown.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often a node looks whether it should vote, and whoever leads whether the voters are as they should be.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Interval at which a node checks whether it should vote and the leader checks the voter set.
+const SUPERVISOR_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A group that the view does not count this node into is left after so long without a word from it.
-const LEFT_AFTER: Duration = Duration::from_secs(10);
+/// A node that is not a voter in the view leaves the group after this long without a message.
+const LEAVE_AFTER_IDLE: Duration = Duration::from_secs(10);
 
 openraft::declare_raft_types!(
-    /// What this group speaks of.
+    /// The openraft type configuration of the membership log.
     pub(super) Group:
-        D = Line,
-        R = Taken,
+        D = LogPayload,
+        R = ApplyResult,
         NodeId = u64,
         Node = EmptyNode,
         Entry = openraft::Entry<Group>,
@@ -105,105 +109,106 @@ openraft::declare_raft_types!(
 );
 
 type LogId = openraft::LogId<u64>;
-type Vote = openraft::Vote<u64>;
+type RaftVote = openraft::Vote<u64>;
 type RaftEntry = openraft::Entry<Group>;
 type StoredMembership = openraft::StoredMembership<u64, EmptyNode>;
 type Metrics = openraft::RaftMetrics<u64, EmptyNode>;
 
-/// What became of a line: the epoch it made, or why it changes nothing.
-type Taken = Result<Epoch, Rejected>;
+/// The result of applying an entry: the new epoch, or the reason that it was rejected.
+type ApplyResult = Result<Epoch, Rejected>;
 
-/// One line of the log.
+/// The payload of a log entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Line {
-    /// The view that all others build on, in few bytes. Only the first one counts.
-    First(Vec<u8>),
+pub(super) enum LogPayload {
+    /// The encoded view that all changes build on. Only the first such entry takes effect.
+    InitialView(Vec<u8>),
     /// A change of the ring.
     Change {
-        /// When it was proposed, for people and for the end of invitations.
+        /// The proposal time, used for display and for the expiry of invitations.
         at_ms: u64,
-        /// What changes.
-        command: Command,
+        /// The change to apply.
+        command: MembershipCommand,
     },
 }
 
-/// A member of the group: a node, and the number under which it votes.
+/// A member of the Raft group: a node ID and a voter ID packed into 64 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Member(u64);
+struct RaftMember(u64);
 
-impl Member {
-    fn of(node: NodeId, number: u32) -> Self {
-        Member(u64::from(number) << 32 | u64::from(node.0))
+impl RaftMember {
+    fn new(node: NodeId, number: u32) -> Self {
+        RaftMember(u64::from(number) << 32 | u64::from(node.0))
     }
 
     fn number(self) -> u32 {
-        u32::try_from(self.0 >> 32).expect("the upper half")
+        u32::try_from(self.0 >> 32).expect("the upper half fits in u32")
     }
 
     fn node(self) -> NodeId {
-        NodeId(u32::try_from(self.0 & u64::from(u32::MAX)).expect("the lower half"))
+        NodeId(u32::try_from(self.0 & u64::from(u32::MAX)).expect("the lower half fits in u32"))
     }
 
-    /// The member that a node is in this view.
+    /// Returns the group member for a node, using its voter ID in the view.
     fn in_view(view: &View, node: NodeId) -> Option<Self> {
-        Some(Member::of(node, view.member(node)?.incarnation))
+        Some(RaftMember::new(node, view.member(node)?.incarnation))
     }
 }
 
 /// The membership log of one node.
-pub struct RaftLog(Arc<Shared>);
+pub struct RaftLog(Arc<RaftShared>);
 
-struct Shared {
-    disk: Arc<Disk>,
+struct RaftShared {
+    disk: Arc<CommitQueue>,
     membership: OnceLock<Weak<Membership>>,
-    state: Mutex<State>,
-    /// One beginning or end at a time.
-    turning: Semaphore,
-    /// One change of voters at a time.
-    exchanging: Semaphore,
+    state: Mutex<RaftLogState>,
+    /// Serializes starting and stopping the Raft instance.
+    lifecycle_lock: Semaphore,
+    /// Serializes changes of the voter set.
+    voter_change_lock: Semaphore,
 }
 
 #[derive(Default)]
-struct State {
-    running: Option<Running>,
-    /// When another voter last said something.
-    heard: Option<Instant>,
+struct RaftLogState {
+    running: Option<RaftInstance>,
+    /// The time of the last message from another voter.
+    last_message_at: Option<Instant>,
     closed: bool,
 }
 
-/// This node's part in the group.
+/// This node's running Raft instance.
 #[derive(Clone)]
-struct Running {
-    me: Member,
+struct RaftInstance {
+    me: RaftMember,
     raft: Raft<Group>,
-    /// Set when the log's first line is applied here.
-    begun: Arc<OnceLock<()>>,
+    /// Set once the initial view has been applied locally.
+    initialized: Arc<OnceLock<()>>,
     /// No vote is granted to a log that ends before this; see [`rejoin`].
-    log_floor: Option<LogId>,
+    min_log_id: Option<LogId>,
 }
 
-impl Running {
-    /// Whether this member is one of the group's voters. A leader that has voted itself out still leads for up to a
-    /// heartbeat, and whatever it would put into the log then breaks what the library relies on.
-    fn votes(&self) -> bool {
+impl RaftInstance {
+    /// Returns true if this member is a voter of the group. A leader that has removed itself
+    /// remains leader for up to one heartbeat, and appending during that time would violate
+    /// openraft's invariants.
+    fn is_voter(&self) -> bool {
         self.raft.metrics().borrow().membership_config.voter_ids().any(|voter| voter == self.me.0)
     }
 
-    /// The term in which this member is.
+    /// Returns the current term.
     fn term(&self) -> u64 {
         self.raft.metrics().borrow().current_term
     }
 }
 
 impl RaftLog {
-    /// The log of the node with this store. Nothing begins before the node serves.
-    pub fn new(disk: Arc<Disk>) -> Self {
-        RaftLog(Arc::new(Shared {
+    /// Creates the log on a node's store. Raft does not start until the node is serving.
+    pub fn new(disk: Arc<CommitQueue>) -> Self {
+        RaftLog(Arc::new(RaftShared {
             disk,
             membership: OnceLock::new(),
             state: Mutex::default(),
-            turning: Semaphore::new(1),
-            exchanging: Semaphore::new(1),
+            lifecycle_lock: Semaphore::new(1),
+            voter_change_lock: Semaphore::new(1),
         }))
     }
 }
@@ -211,11 +216,14 @@ impl RaftLog {
 impl MembershipLog for RaftLog {
     fn attach(&self, membership: &Arc<Membership>) {
         let first = self.0.membership.set(Arc::downgrade(membership)).is_ok();
-        assert!(first, "a log serves one node");
-        membership.tasks.spawn(look_after(membership.clone(), self.0.clone()));
+        assert!(first, "a log can be attached to only one node");
+        membership.tasks.spawn(supervise(membership.clone(), self.0.clone()));
     }
 
-    fn propose(&self, command: Command) -> Boxed<Result<Epoch, NotProposed>> {
+    fn propose(
+        &self,
+        command: MembershipCommand,
+    ) -> BoxFuture<Result<Epoch, MembershipProposeError>> {
         let shared = self.0.clone();
         Box::pin(async move {
             let Some(membership) = shared.membership() else { return Err(stopping()) };
@@ -223,16 +231,16 @@ impl MembershipLog for RaftLog {
         })
     }
 
-    fn hear(&self, from: NodeId, message: Bytes) -> Boxed<Result<Bytes, String>> {
+    fn handle_message(&self, from: NodeId, message: Bytes) -> BoxFuture<Result<Bytes, String>> {
         let shared = self.0.clone();
-        Box::pin(async move { shared.hear(from, &message).await })
+        Box::pin(async move { shared.handle_message(from, &message).await })
     }
 
-    fn standing(&self) -> LogStanding {
-        self.0.membership().map(|membership| self.0.standing(&membership)).unwrap_or_default()
+    fn status(&self) -> LogStatus {
+        self.0.membership().map(|membership| self.0.status(&membership)).unwrap_or_default()
     }
 
-    fn set_voters(&self, voters: Vec<NodeId>) -> Boxed<Result<(), NotProposed>> {
+    fn set_voters(&self, voters: Vec<NodeId>) -> BoxFuture<Result<(), MembershipProposeError>> {
         let shared = self.0.clone();
         Box::pin(async move {
             let Some(membership) = shared.membership() else { return Err(stopping()) };
@@ -240,203 +248,231 @@ impl MembershipLog for RaftLog {
         })
     }
 
-    fn close(&self) -> Boxed<()> {
+    fn close(&self) -> BoxFuture<()> {
         let shared = self.0.clone();
         Box::pin(async move {
             shared.state.lock().closed = true;
-            shared.end().await;
+            shared.stop().await;
         })
     }
 }
 
-impl Shared {
+impl RaftShared {
     fn membership(&self) -> Option<Arc<Membership>> {
         self.membership.get().and_then(Weak::upgrade)
     }
 
-    /// The member of the group that this node is; none if it has lost its votes and needs another number.
-    fn member(&self, cluster: &Cluster) -> Result<Option<Member>, StoreError> {
-        let number = identity::of(&self.disk, &cluster.view(), cluster.id)?;
-        Ok(number.map(|number| Member::of(cluster.id, number)))
+    /// Returns this node's group member, or `None` if it has lost its votes and needs a new voter
+    /// ID.
+    fn member(&self, cluster: &Cluster) -> Result<Option<RaftMember>, StoreError> {
+        let number = identity::voter_id(&self.disk, &cluster.view(), cluster.id)?;
+        Ok(number.map(|number| RaftMember::new(cluster.id, number)))
     }
 
-    fn running(&self) -> Option<Running> {
+    fn running(&self) -> Option<RaftInstance> {
         self.state.lock().running.clone()
     }
 
-    /// The story of a proposal.
+    /// Appends a command and waits for it to commit. Fails unless this node is the leader.
     async fn propose(
         &self,
         membership: &Membership,
-        command: Command,
-    ) -> Result<Epoch, NotProposed> {
-        let Some(running) = self.running() else { return Err(ask_a_voter(membership)) };
-        self.leading(membership, &running).await?;
+        command: MembershipCommand,
+    ) -> Result<Epoch, MembershipProposeError> {
+        let Some(running) = self.running() else { return Err(redirect_to_voter(membership)) };
+        self.ensure_leadership(membership, &running).await?;
         let at_ms = membership.clock.wall_ms();
-        let taken = append(&running.raft, Line::Change { at_ms, command }).await?;
-        Ok(taken?)
+        let applied_result = append(&running.raft, LogPayload::Change { at_ms, command }).await?;
+        Ok(applied_result?)
     }
 
-    /// Makes sure that this node leads, that a majority says so just now, and that the log has begun. If not, nothing is
-    /// changed.
-    async fn leading(&self, membership: &Membership, running: &Running) -> Result<(), NotProposed> {
+    /// Checks that this node is the leader, confirms it with a majority, and initializes the log if
+    /// necessary. The ring is unchanged on failure.
+    async fn ensure_leadership(
+        &self,
+        membership: &Membership,
+        running: &RaftInstance,
+    ) -> Result<(), MembershipProposeError> {
         let leader = self.leader(membership, running).await?;
         if leader != running.me {
-            return Err(NotProposed::LedBy(leader.node()));
+            return Err(MembershipProposeError::NotLeader(leader.node()));
         }
-        if !running.votes() {
-            return Err(NotProposed::Frozen(
-                "who led has voted itself out; another is elected".into(),
+        if !running.is_voter() {
+            return Err(MembershipProposeError::Frozen(
+                "the leader is no longer a voter; a new leader is being elected".into(),
             ));
         }
-        let until = membership.clock.now() + MAJORITY_LIMIT;
+        let until = membership.clock.now() + MAJORITY_TIMEOUT;
         loop {
             match tokio::time::timeout_at(until, running.raft.ensure_linearizable()).await {
                 Ok(Ok(_)) => break,
                 Ok(Err(error)) => {
                     let leader = error.forward_to_leader::<EmptyNode>().and_then(|to| to.leader_id);
-                    if let Some(leader) = leader.map(|leader| Member(leader).node())
+                    if let Some(leader) = leader.map(|leader| RaftMember(leader).node())
                         && leader != membership.cluster.id
                     {
-                        return Err(NotProposed::LedBy(leader));
+                        return Err(MembershipProposeError::NotLeader(leader));
                     }
-                    // those who are there may merely have been slow
-                    if !reach(membership).is_majority() || membership.clock.now() >= until {
-                        return Err(NotProposed::Frozen(reach(membership).said()));
+                    // The reachable voters may just have been slow.
+                    if !voter_reachability(membership).is_majority()
+                        || membership.clock.now() >= until
+                    {
+                        return Err(MembershipProposeError::Frozen(
+                            voter_reachability(membership).summary(),
+                        ));
                     }
-                    tokio::time::sleep(MAJORITY_PAUSE).await;
+                    tokio::time::sleep(MAJORITY_RETRY_DELAY).await;
                 }
                 Err(_) => {
-                    let said = reach(membership).said();
-                    return Err(NotProposed::Frozen(format!(
-                        "no majority answers in time; {said}"
+                    let summary = voter_reachability(membership).summary();
+                    return Err(MembershipProposeError::Frozen(format!(
+                        "a majority did not respond in time; {summary}"
                     )));
                 }
             }
         }
-        if running.begun.get().is_none() {
-            append(&running.raft, Line::First(membership.cluster.view().encode())).await?.ok();
+        if running.initialized.get().is_none() {
+            append(&running.raft, LogPayload::InitialView(membership.cluster.view().encode()))
+                .await?
+                .ok();
         }
         Ok(())
     }
 
-    /// Who leads; waits for an election if that can help.
+    /// Returns the leader, waiting for an election if a majority is reachable.
     async fn leader(
         &self,
         membership: &Membership,
-        running: &Running,
-    ) -> Result<Member, NotProposed> {
+        running: &RaftInstance,
+    ) -> Result<RaftMember, MembershipProposeError> {
         let mut metrics = running.raft.metrics();
-        let until = membership.clock.now() + LEADER_LIMIT;
+        let until = membership.clock.now() + LEADER_TIMEOUT;
         loop {
-            let known = metrics.borrow_and_update().current_leader.map(Member);
+            let known = metrics.borrow_and_update().current_leader.map(RaftMember);
             if let Some(leader) = known
                 && (leader == running.me
                     || !membership.cluster.failure_detector.is_down(leader.node()))
             {
                 return Ok(leader);
             }
-            if !reach(membership).is_majority() {
-                return Err(NotProposed::Frozen(reach(membership).said()));
+            if !voter_reachability(membership).is_majority() {
+                return Err(MembershipProposeError::Frozen(
+                    voter_reachability(membership).summary(),
+                ));
             }
             match tokio::time::timeout_at(until, metrics.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(stopping()),
                 Err(_) => {
-                    let said = reach(membership).said();
-                    return Err(NotProposed::Frozen(format!("nobody leads; {said}")));
+                    let summary = voter_reachability(membership).summary();
+                    return Err(MembershipProposeError::Frozen(format!(
+                        "no leader was elected; {summary}"
+                    )));
                 }
             }
         }
     }
 
-    /// The story of a message.
-    async fn hear(&self, from: NodeId, message: &[u8]) -> Result<Bytes, String> {
-        let membership = self.membership().ok_or("the node has ended")?;
+    /// Validates and handles a Raft message from another voter.
+    async fn handle_message(&self, from: NodeId, message: &[u8]) -> Result<Bytes, String> {
+        let membership = self.membership().ok_or("the node has stopped")?;
         if let Some((&regroup::VERSION, rest)) = message.split_first() {
-            return regroup::hear(self, from, rest).await;
+            return regroup::handle_message(self, from, rest).await;
         }
         if !self.is_voter(&membership.cluster.view(), from) {
-            return Err(format!("{from} does not vote on the membership log"));
+            return Err(format!("{from} is not a voter of the membership log"));
         }
-        let (to, rest) = network::addressed(message)?;
+        let (to, rest) = network::split_recipient(message)?;
         if self.member(&membership.cluster).map_err(|e| e.to_string())? != Some(to) {
-            return Err(format!("{from} means another number of {}", membership.cluster.id));
+            return Err(format!(
+                "the message from {from} is addressed to another voter ID of {}",
+                membership.cluster.id
+            ));
         }
-        let question = network::question(rest)?;
-        let running = self.begin(&membership).await?;
-        question.check(from, running.term())?;
-        self.state.lock().heard = Some(membership.clock.now());
-        let answer = match question {
-            Question::Append(rpc) => {
-                let answer = running.raft.append_entries(rpc).await.map_err(|e| e.to_string())?;
-                postcard::to_stdvec(&answer)
+        let request = network::decode_request(rest)?;
+        let running = self.start(&membership).await?;
+        request.check(from, running.term())?;
+        self.state.lock().last_message_at = Some(membership.clock.now());
+        let response = match request {
+            RaftRpc::Append(rpc) => {
+                let response = running.raft.append_entries(rpc).await.map_err(|e| e.to_string())?;
+                postcard::to_stdvec(&response)
             }
-            Question::Vote(rpc) if rpc.last_log_id < running.log_floor => {
-                let (vote, last_log_id) = (running.raft.metrics().borrow().vote, running.log_floor);
+            RaftRpc::Vote(rpc) if rpc.last_log_id < running.min_log_id => {
+                let (vote, last_log_id) =
+                    (running.raft.metrics().borrow().vote, running.min_log_id);
                 let refusal =
                     openraft::raft::VoteResponse { vote, vote_granted: false, last_log_id };
                 postcard::to_stdvec(&refusal)
             }
-            Question::Vote(rpc) => {
-                let answer = running.raft.vote(rpc).await.map_err(|e| e.to_string())?;
-                postcard::to_stdvec(&answer)
+            RaftRpc::Vote(rpc) => {
+                let response = running.raft.vote(rpc).await.map_err(|e| e.to_string())?;
+                postcard::to_stdvec(&response)
             }
-            Question::Snapshot(vote, meta, bytes) => {
+            RaftRpc::Snapshot(vote, meta, bytes) => {
                 let snapshot = openraft::Snapshot { meta, snapshot: Box::new(bytes) };
-                let answer = running.raft.install_full_snapshot(vote, snapshot).await;
-                postcard::to_stdvec(&answer.map_err(|e| e.to_string())?.vote)
+                let response = running.raft.install_full_snapshot(vote, snapshot).await;
+                postcard::to_stdvec(&response.map_err(|e| e.to_string())?.vote)
             }
         };
-        Ok(answer.expect("plain data").into())
+        Ok(response.expect("serialization cannot fail").into())
     }
 
-    /// Whether a node has a say in the log: by the view, or by the group, which knows of a new voter first.
+    /// Returns true if a node is a voter in the view or in the Raft group, which learns of new
+    /// voters first.
     fn is_voter(&self, view: &View, node: NodeId) -> bool {
-        let is_in_group = |running: Running| {
+        let is_in_group = |running: RaftInstance| {
             let metrics = running.raft.metrics();
-            metrics.borrow().membership_config.voter_ids().any(|voter| Member(voter).node() == node)
+            metrics
+                .borrow()
+                .membership_config
+                .voter_ids()
+                .any(|voter| RaftMember(voter).node() == node)
         };
         view.voters().contains(&node) || self.running().is_some_and(is_in_group)
     }
 
-    fn standing(&self, membership: &Membership) -> LogStanding {
-        let reach = reach(membership);
+    fn status(&self, membership: &Membership) -> LogStatus {
+        let reach = voter_reachability(membership);
         let metrics = self.running().map(|running| running.raft.metrics().borrow().clone());
-        let leader = metrics.as_ref().and_then(|metrics| metrics.current_leader).map(Member);
-        let leads = metrics.as_ref().is_some_and(|metrics| {
+        let leader = metrics.as_ref().and_then(|metrics| metrics.current_leader).map(RaftMember);
+        let is_leader = metrics.as_ref().is_some_and(|metrics| {
             let alone = metrics.membership_config.voter_ids().count() == 1;
-            let heard = metrics.millis_since_quorum_ack.is_some_and(|ago| ago <= ELECTION_MS.1);
-            let votes = self.running().is_some_and(|running| running.votes());
-            metrics.state == ServerState::Leader && votes && (alone || heard) && reach.is_majority()
+            let has_recent_quorum =
+                metrics.millis_since_quorum_ack.is_some_and(|ago| ago <= ELECTION_MS.1);
+            let votes = self.running().is_some_and(|running| running.is_voter());
+            metrics.state == ServerState::Leader
+                && votes
+                && (alone || has_recent_quorum)
+                && reach.is_majority()
         });
-        let leader = leader.map(Member::node).filter(|_| reach.is_majority());
+        let leader = leader.map(RaftMember::node).filter(|_| reach.is_majority());
         let frozen = match (reach.is_majority(), &metrics) {
             (false, _) => format!(
                 "ring frozen at epoch {}: {}",
                 membership.cluster.view().epoch(),
-                reach.said()
+                reach.summary()
             ),
             (true, Some(_)) if leader.is_none() => {
                 let epoch = membership.cluster.view().epoch();
-                format!("ring frozen at epoch {epoch}: nobody leads yet; {}", reach.said())
+                format!("ring frozen at epoch {epoch}: no leader yet; {}", reach.summary())
             }
             (true, _) => String::new(),
         };
         let voters_reachable = u8::try_from(reach.voters.len()).unwrap_or(u8::MAX);
-        LogStanding { leader, leads, voters_reachable, frozen }
+        LogStatus { leader, is_leader, voters_reachable, frozen }
     }
 
-    /// Whether somebody leads and can agree on something. Whoever led goes on to believe so when its followers have lost their
-    /// votes.
-    fn is_led(&self, membership: &Membership) -> bool {
-        let standing = self.standing(membership);
-        standing.leads || standing.leader.is_some_and(|leader| leader != membership.cluster.id)
+    /// Returns true if there is a leader that can commit. A leader still considers itself leader
+    /// after its followers have lost their votes, so the Raft state alone is not enough.
+    fn has_leader(&self, membership: &Membership) -> bool {
+        let status = self.status(membership);
+        status.is_leader || status.leader.is_some_and(|leader| leader != membership.cluster.id)
     }
 
-    /// This node's part in the group; begins it if it has not begun.
-    async fn begin(&self, membership: &Arc<Membership>) -> Result<Running, String> {
-        let _turn = self.turning.acquire().await.expect("it is never closed");
+    /// Returns the running Raft instance, starting it if necessary.
+    async fn start(&self, membership: &Arc<Membership>) -> Result<RaftInstance, String> {
+        let _permit = self.lifecycle_lock.acquire().await.expect("the semaphore is never closed");
         if self.state.lock().closed {
             return Err("the node is stopping".into());
         }
@@ -444,20 +480,20 @@ impl Shared {
             return Ok(running);
         }
         if membership.lifecycle.actor().is_none() {
-            return Err("it does not serve yet".into());
+            return Err("the node is not serving yet".into());
         }
         let view = membership.cluster.view();
         let me = self.member(&membership.cluster).map_err(|error| error.to_string())?;
-        let me = me.ok_or("it has lost its votes and needs another number")?;
-        // a number that was obtained since the start has no votes to lose
-        let highest = match membership.lifecycle.began.voter == Some(me.number().into()) {
+        let me = me.ok_or("the node has lost its votes and needs a new voter ID")?;
+        // A voter ID obtained since startup has no earlier votes that could be lost.
+        let highest = match membership.lifecycle.boot_info.voter == Some(me.number().into()) {
             true => rejoin::highest_position(membership).await?,
-            false => rejoin::Position::default(),
+            false => rejoin::LogPosition::default(),
         };
-        let (kept, applied) =
-            Kept::open(self.disk.clone(), me).await.map_err(|error| error.to_string())?;
+        let (durable_log, applied) =
+            DurableLog::open(self.disk.clone(), me).await.map_err(|error| error.to_string())?;
         if let Some(vote) = highest.vote {
-            kept.rejoin(me, vote).await.map_err(|error| error.to_string())?;
+            durable_log.rejoin(me, vote).await.map_err(|error| error.to_string())?;
         }
         if let Some(view) = &applied.view
             && view.epoch() > membership.cluster.view().epoch()
@@ -465,99 +501,109 @@ impl Shared {
             let adopted = membership.adopt(View::clone(view), &[], Vec::new()).await;
             adopted.map_err(|error| error.to_string())?;
         }
-        let blank = kept.is_blank();
-        let machine = Machine::new(self.disk.clone(), Arc::downgrade(membership), applied);
-        let begun = machine.begun();
-        let ways = Ways { membership: Arc::downgrade(membership), log_floor: highest.last_log_id };
-        let raft = Raft::new(me.0, Arc::new(config()), ways, LogStore(kept), machine);
+        let blank = durable_log.is_blank();
+        let machine = ViewStateMachine::new(self.disk.clone(), Arc::downgrade(membership), applied);
+        let initialized = machine.initialized();
+        let network_factory = VoterClientFactory {
+            membership: Arc::downgrade(membership),
+            min_log_id: highest.last_log_id,
+        };
+        let raft =
+            Raft::new(me.0, Arc::new(config()), network_factory, LogStore(durable_log), machine);
         let raft = raft.await.map_err(|error| error.to_string())?;
-        let running = Running { me, raft, begun, log_floor: highest.last_log_id };
+        let running = RaftInstance { me, raft, initialized, min_log_id: highest.last_log_id };
         if blank && is_founder(&membership.cluster, me) {
             let founders: BTreeSet<u64> = view
                 .voters()
                 .iter()
-                .filter_map(|voter| Member::in_view(&view, *voter))
+                .filter_map(|voter| RaftMember::in_view(&view, *voter))
                 .map(|member| member.0)
                 .collect();
             if let Err(error) = running.raft.initialize(founders).await {
-                tracing::warn!(%error, "the group has begun without this node");
+                tracing::warn!(%error, "the Raft group was initialized without this node");
             }
         }
-        tracing::info!(membership = %me.node(), number = me.number(), "votes on the membership log");
+        tracing::info!(membership = %me.node(), number = me.number(), "started voting on the membership log");
         self.state.lock().running = Some(running.clone());
         Ok(running)
     }
 
-    /// Leaves the group, or stops.
-    async fn end(&self) {
-        let _turn = self.turning.acquire().await.expect("it is never closed");
+    /// Shuts down the Raft instance, if it is running.
+    async fn stop(&self) {
+        let _permit = self.lifecycle_lock.acquire().await.expect("the semaphore is never closed");
         let running = self.state.lock().running.take();
         if let Some(running) = running
             && let Err(error) = running.raft.shutdown().await
         {
-            tracing::warn!(%error, "the membership log did not end in order");
+            tracing::warn!(%error, "the membership log did not shut down cleanly");
         }
     }
 }
 
-/// Whether this node, new and with an empty log, may write down with the others who the group is. Only the voters of the
-/// very first view may, under their first number.
-fn is_founder(cluster: &Cluster, me: Member) -> bool {
+/// Returns true if this node may bootstrap the group from an empty log. Only the voters of the
+/// initial view may do so, under their first voter ID.
+fn is_founder(cluster: &Cluster, me: RaftMember) -> bool {
     let view = cluster.view();
     view.epoch() == Epoch(1) && me.number() == 0 && view.voters().contains(&cluster.id)
 }
 
-/// Puts a line into the log. Only whoever leads can.
-async fn append(raft: &Raft<Group>, line: Line) -> Result<Taken, NotProposed> {
-    match tokio::time::timeout(AGREE_LIMIT, raft.client_write(line)).await {
+/// Appends an entry and waits for it to be applied. Only the leader can do this.
+async fn append(
+    raft: &Raft<Group>,
+    payload: LogPayload,
+) -> Result<ApplyResult, MembershipProposeError> {
+    match tokio::time::timeout(COMMIT_TIMEOUT, raft.client_write(payload)).await {
         Ok(Ok(written)) => Ok(written.data),
-        // also said of an entry that another leader has overwritten here, and that may live on elsewhere
-        Ok(Err(error)) => Err(NotProposed::Unknown(error.to_string())),
-        Err(_) => Err(NotProposed::Unknown("no majority has taken it in time".into())),
+        // This includes an entry that another leader overwrote locally but that may survive
+        // elsewhere.
+        Ok(Err(error)) => Err(MembershipProposeError::Unknown(error.to_string())),
+        Err(_) => Err(MembershipProposeError::Unknown(
+            "a majority did not commit the entry in time".into(),
+        )),
     }
 }
 
-/// Voters within reach.
-struct Reach {
+/// The reachable voters and the total number of voters.
+struct VoterReachability {
     voters: Vec<NodeId>,
     all: usize,
 }
 
-fn reach(membership: &Membership) -> Reach {
+fn voter_reachability(membership: &Membership) -> VoterReachability {
     let view = membership.cluster.view();
-    let is_there = |voter: &NodeId| match *voter == membership.cluster.id {
+    let is_reachable = |voter: &NodeId| match *voter == membership.cluster.id {
         true => membership.lifecycle.actor().is_some(),
         false => membership.cluster.failure_detector.is_up(*voter),
     };
-    let voters = view.voters().iter().copied().filter(is_there).collect();
-    Reach { voters, all: view.voters().len() }
+    let voters = view.voters().iter().copied().filter(is_reachable).collect();
+    VoterReachability { voters, all: view.voters().len() }
 }
 
-impl Reach {
+impl VoterReachability {
     fn is_majority(&self) -> bool {
         self.voters.len() > self.all / 2
     }
 
-    fn said(&self) -> String {
+    fn summary(&self) -> String {
         let names: Vec<String> = self.voters.iter().map(NodeId::to_string).collect();
-        let some = self.voters.len();
+        let reachable = self.voters.len();
         let names = if names.is_empty() { "none".into() } else { names.join(", ") };
-        format!("{some} of {} voters reachable: {names}", self.all)
+        format!("{reachable} of {} voters reachable: {names}", self.all)
     }
 }
 
-/// What a node answers that does not vote: ask the nearest voter.
-fn ask_a_voter(membership: &Membership) -> NotProposed {
-    let reach = reach(membership);
+/// Returns the error with which a non-voter redirects a proposal to the nearest voter.
+fn redirect_to_voter(membership: &Membership) -> MembershipProposeError {
+    let reach = voter_reachability(membership);
     let nearest = reach.voters.iter().filter(|voter| **voter != membership.cluster.id);
     match nearest.min_by_key(|voter| membership.cluster.failure_detector.rank(**voter)) {
-        Some(voter) if reach.is_majority() => NotProposed::LedBy(*voter),
-        Some(_) | None => NotProposed::Frozen(reach.said()),
+        Some(voter) if reach.is_majority() => MembershipProposeError::NotLeader(*voter),
+        Some(_) | None => MembershipProposeError::Frozen(reach.summary()),
     }
 }
 
-fn stopping() -> NotProposed {
-    NotProposed::Frozen("the node is stopping".into())
+fn stopping() -> MembershipProposeError {
+    MembershipProposeError::Frozen("the node is stopping".into())
 }
 
 fn config() -> Config {
@@ -568,43 +614,44 @@ fn config() -> Config {
         election_timeout_max: ELECTION_MS.1,
         install_snapshot_timeout: SNAPSHOT_MS,
         max_payload_entries: ENTRIES_MAX,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(CUT_AFTER),
-        max_in_snapshot_log_to_keep: KEEP,
-        replication_lag_threshold: 2 * CUT_AFTER,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_INTERVAL_ENTRIES),
+        max_in_snapshot_log_to_keep: RETAINED_ENTRIES,
+        replication_lag_threshold: 2 * SNAPSHOT_INTERVAL_ENTRIES,
         ..Config::default()
     };
-    config.validate().expect("these fit together")
+    config.validate().expect("the Raft settings are consistent")
 }
 
-/// Votes when the view says so, leaves when it does not, and if this node leads keeps the voters as they should be.
-async fn look_after(membership: Arc<Membership>, shared: Arc<Shared>) {
-    let mut held_up = String::new();
-    let mut led = membership.clock.now();
+/// Starts and stops the Raft instance according to the view. On the leader, also maintains the
+/// voter set.
+async fn supervise(membership: Arc<Membership>, shared: Arc<RaftShared>) {
+    let mut last_reason = String::new();
+    let mut leader_seen_at = membership.clock.now();
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(SUPERVISOR_INTERVAL).await;
         let wanted = membership.cluster.view().voters().contains(&membership.cluster.id);
         let now = membership.clock.now();
-        if !wanted || shared.is_led(&membership) {
-            led = now;
-        } else if now - led > regroup::QUIET {
-            led = now; // the next attempt comes after the same time
-            if let Err(why) = regroup::look(&shared, &membership).await {
-                tracing::info!(why, "the log cannot begin anew");
+        if !wanted || shared.has_leader(&membership) {
+            leader_seen_at = now;
+        } else if now - leader_seen_at > regroup::LEADERLESS_TIMEOUT {
+            leader_seen_at = now; // Wait for the same timeout before the next attempt.
+            if let Err(reason) = regroup::regroup_if_needed(&shared, &membership).await {
+                tracing::info!(reason, "cannot re-form the Raft group");
             }
         }
         match shared.running() {
             None if membership.lifecycle.actor().is_some() => {
                 let outcome = match shared.member(&membership.cluster) {
                     Ok(None) => identity::renew(&membership).await,
-                    Ok(Some(_)) if wanted => shared.begin(&membership).await.map(drop),
+                    Ok(Some(_)) if wanted => shared.start(&membership).await.map(drop),
                     Ok(Some(_)) => Ok(()),
-                    Err(_) => return, // the storage has failed, the node stops
+                    Err(_) => return, // Storage failed; the node is stopping.
                 };
-                if let Err(why) = outcome
-                    && why != held_up
+                if let Err(reason) = outcome
+                    && reason != last_reason
                 {
-                    tracing::info!(why, "does not vote yet");
-                    held_up = why;
+                    tracing::info!(reason, "not voting on the membership log yet");
+                    last_reason = reason;
                 }
             }
             None => {}
@@ -614,18 +661,19 @@ async fn look_after(membership: Arc<Membership>, shared: Arc<Shared>) {
                     Ok(Some(me)) if me == running.me
                 ) =>
             {
-                shared.end().await
-            } // it has lost memory, and may have lost a vote
+                shared.stop().await
+            } // The node lost data, possibly including a vote.
             Some(running) => {
-                let heard = shared.state.lock().heard;
+                let last_message_at = shared.state.lock().last_message_at;
                 let now = membership.clock.now();
-                let silent = heard.is_none_or(|heard| now - heard > LEFT_AFTER);
-                let leads = running.raft.metrics().borrow().state == ServerState::Leader;
-                if !wanted && silent && !leads {
-                    tracing::info!("votes on the membership log no longer");
-                    shared.end().await;
+                let silent = last_message_at
+                    .is_none_or(|last_message_at| now - last_message_at > LEAVE_AFTER_IDLE);
+                let is_leader = running.raft.metrics().borrow().state == ServerState::Leader;
+                if !wanted && silent && !is_leader {
+                    tracing::info!("stopped voting on the membership log");
+                    shared.stop().await;
                 } else {
-                    voters::mend(&shared, &membership, &running).await;
+                    voters::reconcile(&shared, &membership, &running).await;
                 }
             }
         }

@@ -1,80 +1,91 @@
-//! A node that is started at another address than before: the other members say whether it may.
+//! Checks with the other members whether a node may start at a new address.
 //!
-//! The others look for a node at the address that the view has for it. A node that listens elsewhere is one of two things: it
-//! was moved, and an operator has said so (`atoll cluster alter --address`), or it is a copy of a node that still runs at its old
-//! place. Its own view, which is as old as its last stop, cannot tell them apart. So it asks, with the certificate of the
-//! node, before it has listened anywhere or written anything.
+//! Peers connect to a node at its address in the view. A node that listens elsewhere either was
+//! moved by an operator (`atoll cluster alter --address`) or is a copy of a node that still runs at
+//! the old address. Its own view dates from its last stop and cannot distinguish the two. It
+//! therefore queries the other members, using its node certificate, before it listens or writes
+//! anything.
 //!
-//! If too few voters are there to be told of a new address, because they were moved as well, or because there are no others,
-//! nobody could ever say it. Then the new addresses count that stand in the view file of the settings, unless somebody answers at
-//! the old one.
+//! If too few voters are reachable to commit a new address, because they moved too or there are no
+//! others, the address could never be registered. In that case the addresses in the configured view
+//! file are used, unless a node responds at the old address.
 
 use std::time::Duration;
 
-use atoll_ring::{Epoch, NodeId, Update, View};
-use atoll_transport::{Expect, Identity, Quic};
-use atoll_wire::{BucketId, Envelope, Lane, Reply, Request, Role, ViewQuery};
+use atoll_ring::{Epoch, NodeId, View, ViewUpdate};
+use atoll_transport::{ExpectedPeer, Identity, Quic};
+use atoll_wire::{BucketId, Channel, Envelope, Reply, Request, Role, ViewQuery};
 use tokio::task::JoinSet;
 
 use crate::config::NodeConfig;
 
-/// How long the others may take. Who runs answers in much less, and who does not shall not hold up a refusal for long.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// Timeout for the other members. Running nodes respond much faster, and stopped ones should not
+/// delay a rejection for long.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What came of asking.
-pub(crate) enum Asked {
-    /// The newest view that any member has. In it the node is where it listens now.
+/// The outcome of the address check.
+pub(crate) enum AddressCheck {
+    /// The newest view of any member lists the node at its new address.
     Moved(Box<View>),
-    /// Enough voters are there to be told, and were not.
-    NotTold,
-    /// Too few are there, and nobody answers at the old address.
-    Alone,
+    /// The new address is not registered although a majority of voters is reachable, or the node
+    /// still runs at its old address.
+    NotRegistered,
+    /// Too few voters are reachable, and no node responds at the old address.
+    NoQuorum,
 }
 
-/// Asks the others where the node is, and its old address whether it is still there.
-pub(crate) async fn ask(view: &View, config: &NodeConfig, identity: &Identity) -> Asked {
+/// Fetches the views of all members, including any process still running at this node's old
+/// address.
+pub(crate) async fn check_address(
+    view: &View,
+    config: &NodeConfig,
+    identity: &Identity,
+) -> AddressCheck {
     let me = config.node;
-    let Some(old) = view.member(me).map(|member| member.address) else { return Asked::NotTold };
-    let Ok(quic) = Quic::for_dialling(old, identity) else { return Asked::NotTold };
-    let mut asked = JoinSet::new();
+    let Some(old) = view.member(me).map(|member| member.address) else {
+        return AddressCheck::NotRegistered;
+    };
+    let Ok(quic) = Quic::bind_outbound(old, identity) else { return AddressCheck::NotRegistered };
+    let mut queries = JoinSet::new();
     for member in view.members() {
         let (quic, id, address) = (quic.clone(), member.id, member.address);
-        asked.spawn(async move {
-            let dial = quic.dial(address, Expect::Node(id), Role::Node, Some(me));
-            let asking = async { view_at(&dial.await.ok()?).await };
-            let view = tokio::time::timeout(ANSWER_LIMIT, asking).await.ok().flatten();
+        queries.spawn(async move {
+            let dial = quic.dial(address, ExpectedPeer::Node(id), Role::Node, Some(me));
+            let request_future = async { view_at(&dial.await.ok()?).await };
+            let view = tokio::time::timeout(RESPONSE_TIMEOUT, request_future).await.ok().flatten();
             view.map(|view| (id, view))
         });
     }
-    let mut answers: Vec<(NodeId, View)> = asked.join_all().await.into_iter().flatten().collect();
+    let mut responses: Vec<(NodeId, View)> =
+        queries.join_all().await.into_iter().flatten().collect();
     quic.close(Duration::from_millis(5)).await;
-    answers.retain(|(_, theirs)| theirs.cluster() == view.cluster());
-    let is_copy = answers.iter().any(|(id, _)| *id == me);
-    let heard = answers.iter().filter(|(id, _)| view.voters().contains(id)).count();
-    let newest = answers.into_iter().map(|(_, view)| view).max_by_key(View::epoch);
+    responses.retain(|(_, peer_view)| peer_view.cluster() == view.cluster());
+    let is_copy = responses.iter().any(|(id, _)| *id == me);
+    let responding_voters = responses.iter().filter(|(id, _)| view.voters().contains(id)).count();
+    let newest = responses.into_iter().map(|(_, view)| view).max_by_key(View::epoch);
     match newest {
         Some(view) if view.member(me).is_some_and(|member| member.address == config.listen) => {
-            Asked::Moved(Box::new(view))
+            AddressCheck::Moved(Box::new(view))
         }
-        _ if is_copy || 2 * heard > view.voters().len() => Asked::NotTold,
-        _ => Asked::Alone,
+        _ if is_copy || 2 * responding_voters > view.voters().len() => AddressCheck::NotRegistered,
+        _ => AddressCheck::NoQuorum,
     }
 }
 
 async fn view_at(link: &atoll_transport::Link) -> Option<View> {
     let envelope = Envelope {
         epoch: Epoch(0),
-        left_ms: 1000,
+        remaining_ms: 1000,
         operation: 0,
         bucket: BucketId([0; 16]),
         trace: false,
         role: Role::Node,
     };
-    let asked = Request::View(ViewQuery { have: 0 });
-    match link.call(Lane::Control, &envelope, &asked).await {
+    let request = Request::View(ViewQuery { known_epoch: 0 });
+    match link.call(Channel::Control, &envelope, &request).await {
         Ok((_, Reply::View(reply))) => match postcard::from_bytes(&reply.view) {
-            Ok(Update::View(view)) => Some(*view),
-            Ok(Update::Entries(_)) | Err(_) => None,
+            Ok(ViewUpdate::View(view)) => Some(*view),
+            Ok(ViewUpdate::Entries(_)) | Err(_) => None,
         },
         Ok(_) | Err(_) => None,
     }

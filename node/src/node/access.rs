@@ -2,9 +2,10 @@
 
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll};
 
-use atoll_transport::{Answer, Boxed, Caller};
+use atoll_transport::{BoxFuture, Caller, HandlerReply};
 use atoll_wire::{
-    Access, Ask, BucketId, Effect, Envelope, Failure, Many, Reply, Request, Right, Role,
+    AccessControl, BucketId, Envelope, Failure, KeyRequest, ManyRequest, Reply, Request, Right,
+    Role, WriteEffect,
 };
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
@@ -20,33 +21,38 @@ use crate::{
 };
 
 /// The permission that a client's request needs for as long as it runs.
-enum Needs {
+enum RequiredPermission {
     /// A certificate that is not revoked.
     Certificate,
     /// Also this right to the bucket.
     Right(Right),
     /// Also the rights for all parts of this request, which is parsed only if the grants change.
-    Many(Many),
+    Many(ManyRequest),
 }
 
-impl Needs {
-    fn of(request: &Request) -> Needs {
+impl RequiredPermission {
+    fn for_request(request: &Request) -> RequiredPermission {
         match request {
-            Request::Get(_) | Request::List(_) | Request::Explain(_) => Needs::Right(Right::Read),
-            Request::Write(_) | Request::StrongWrite(_) | Request::Transact(_) => {
-                Needs::Right(Right::Write)
+            Request::Get(_) | Request::List(_) | Request::Explain(_) => {
+                RequiredPermission::Right(Right::Read)
             }
-            Request::Many(many) => Needs::Many(many.clone()),
-            _ => Needs::Certificate,
+            Request::Write(_) | Request::StrongWrite(_) | Request::Transact(_) => {
+                RequiredPermission::Right(Right::Write)
+            }
+            Request::Many(many) => RequiredPermission::Many(many.clone()),
+            _ => RequiredPermission::Certificate,
         }
     }
 
     fn right(&self) -> Option<Right> {
         match self {
-            Needs::Certificate => None,
-            Needs::Right(right) => Some(*right),
-            Needs::Many(many) => {
-                let writes = many.read()?.iter().any(|one| matches!(one.ask, Ask::Write(_)));
+            RequiredPermission::Certificate => None,
+            RequiredPermission::Right(right) => Some(*right),
+            RequiredPermission::Many(many) => {
+                let writes = many
+                    .decode_items()?
+                    .iter()
+                    .any(|one| matches!(one.request, KeyRequest::Write(_)));
                 Some(if writes { Right::Write } else { Right::Read })
             }
         }
@@ -58,36 +64,38 @@ impl Node {
     ///
     /// # Errors
     /// The storage failed.
-    pub async fn apply_removals(&self, recorded: &Access) -> Result<(), StoreError> {
+    pub async fn apply_removals(&self, recorded: &AccessControl) -> Result<(), StoreError> {
         Scope::Node.run(|| self.replica.buckets.join_access(&recorded.removals())).done().await
     }
 
-    /// Answers a request with `serve`, and withholds the answer if the caller loses access first.
-    /// Must be called in `scope`, in which a later answer is also polled.
+    /// Handles a request with `serve`, and withholds the reply if the caller loses access first.
+    /// Must be called in `scope`, in which a deferred reply is also polled.
     pub(super) fn with_access_checks(
         self: &Arc<Self>,
         scope: Scope,
         caller: Caller,
         envelope: Envelope,
         request: Request,
-        serve: impl FnOnce(Caller, Envelope, Request) -> Answer,
-    ) -> Answer {
+        serve: impl FnOnce(Caller, Envelope, Request) -> HandlerReply,
+    ) -> HandlerReply {
         if let Err(refusal) = permissions::check_certificate(&self.permissions, &caller) {
-            return Answer::Now(failed(refusal));
+            return HandlerReply::Ready(failed(refusal));
         }
         if envelope.role == Role::Node {
             let peer = caller.node.filter(|_| carries_data(&request));
             return match (serve(caller, envelope.clone(), request), peer) {
-                (Answer::Now(reply), Some(peer)) if self.access_barrier.blocks(peer) => {
+                (HandlerReply::Ready(reply), Some(peer)) if self.access_barrier.blocks(peer) => {
                     let barrier = self.access_barrier.clone();
-                    Answer::Later(Box::pin(barrier.release(peer, envelope, reply)))
+                    HandlerReply::Deferred(Box::pin(barrier.release(peer, envelope, reply)))
                 }
-                (Answer::Now(reply), _) => Answer::Now(reply),
-                (Answer::Later(reply), None) => Answer::Later(Box::pin(scope.around(reply))),
-                (Answer::Later(reply), Some(peer)) => {
+                (HandlerReply::Ready(reply), _) => HandlerReply::Ready(reply),
+                (HandlerReply::Deferred(reply), None) => {
+                    HandlerReply::Deferred(Box::pin(scope.wrap(reply)))
+                }
+                (HandlerReply::Deferred(reply), Some(peer)) => {
                     let barrier = self.access_barrier.clone();
-                    Answer::Later(Box::pin(async move {
-                        let reply = scope.around(reply).await;
+                    HandlerReply::Deferred(Box::pin(async move {
+                        let reply = scope.wrap(reply).await;
                         match barrier.blocks(peer) {
                             true => Box::pin(barrier.release(peer, envelope, reply)).await,
                             false => reply,
@@ -99,34 +107,41 @@ impl Node {
         let changes = self.replica.buckets.access().subscribe();
         // Changes of buckets and of the ring are made at once and must then be announced in full.
         let is_immediate = matches!(request, Request::BucketChange(_) | Request::Propose(_));
-        let (needs, bucket) = (Needs::of(&request), envelope.bucket);
+        let (required, bucket) = (RequiredPermission::for_request(&request), envelope.bucket);
         match serve(caller.clone(), envelope, request) {
-            Answer::Now(reply) => Answer::Now(reply),
-            Answer::Later(reply) if is_immediate => Answer::Later(Box::pin(scope.around(reply))),
-            Answer::Later(reply) => {
+            HandlerReply::Ready(reply) => HandlerReply::Ready(reply),
+            HandlerReply::Deferred(reply) if is_immediate => {
+                HandlerReply::Deferred(Box::pin(scope.wrap(reply)))
+            }
+            HandlerReply::Deferred(reply) => {
                 let node = self.clone();
-                let check = move || node.check_again(&caller, &needs, bucket);
-                Answer::Later(Box::pin(scope.around(while_permitted(changes, check, reply))))
+                let check = move || node.check_again(&caller, &required, bucket);
+                HandlerReply::Deferred(Box::pin(scope.wrap(while_permitted(changes, check, reply))))
             }
         }
     }
 
-    fn check_again(&self, caller: &Caller, needs: &Needs, bucket: BucketId) -> Result<(), Failure> {
+    fn check_again(
+        &self,
+        caller: &Caller,
+        required: &RequiredPermission,
+        bucket: BucketId,
+    ) -> Result<(), Failure> {
         if mutation::is_on(Mutation::CheckAccessOnce) {
             return Ok(());
         }
         permissions::check_certificate(&self.permissions, caller)?;
-        let may = |right| permissions::may(&self.permissions, caller, right, bucket);
-        needs.right().map_or(Ok(()), may)
+        let may = |right| permissions::check_right(&self.permissions, caller, right, bucket);
+        required.right().map_or(Ok(()), may)
     }
 }
 
 /// Awaits `reply`, and calls `check` after each change of the access state. If the check fails, the
 /// request is dropped where it waits, as if its coordinator had crashed.
 async fn while_permitted(
-    mut changes: watch::Receiver<Arc<Access>>,
+    mut changes: watch::Receiver<Arc<AccessControl>>,
     check: impl Fn() -> Result<(), Failure>,
-    mut reply: Boxed<Reply>,
+    mut reply: BoxFuture<Reply>,
 ) -> Reply {
     loop {
         let answered = {
@@ -142,7 +157,7 @@ async fn while_permitted(
         if (answered.is_none() || changes.has_changed().unwrap_or(true))
             && let Err(refusal) = check()
         {
-            return failed(Failure { effect: Effect::Unknown, ..refusal });
+            return failed(Failure { effect: WriteEffect::Unknown, ..refusal });
         }
         if let Some(reply) = answered {
             return reply;

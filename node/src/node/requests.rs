@@ -1,12 +1,13 @@
-//! Which part of the node a request goes to, and which requests are refused before anything is done.
+//! Request routing: dispatches each request to a subsystem, or rejects it before any work is done.
 
 use std::{net::SocketAddr, sync::Arc};
 
 use atoll_ring::{ClusterId, Epoch, NodeId, Partition};
-use atoll_transport::{Answer, Caller, Handler, Holder};
+use atoll_transport::{Caller, CertificateHolder, Handler, HandlerReply};
 use atoll_wire::{
-    Access, BucketChange, Change as ChangeOfBuckets, Deed, Envelope, ErrorCode, Failure, Ping,
-    Pong, Raft, RaftReply, Reply, Request, Right, Role, Roots, ViewReply,
+    AccessControl, BucketChange, Envelope, ErrorCode, Failure, Ping, Pong, RaftReply, RaftRequest,
+    RegistryChange as BucketChangeKind, Reply, Request, Right, Role, RootsDigest, TraceEvent,
+    ViewReply,
 };
 use futures_util::FutureExt as _;
 use tokio::sync::{oneshot, watch};
@@ -15,10 +16,9 @@ use super::{Node, heartbeat};
 use crate::{
     audit, backup,
     cluster::{
-        authorization::{self, Verdict},
+        authorization::{self, AuthorizationDecision},
         catch_up,
     },
-    collection::{member, remains},
     coordinate::{
         explain::explain,
         get::get,
@@ -26,16 +26,17 @@ use crate::{
         many::many,
         write::write,
     },
+    gc::{member, residual},
     membership::{self, startup},
     rebalance,
     repair::{self, dump},
-    replica::{self, buckets, fence, permissions, strong::revision_floor},
+    replica::{self, buckets, fence, permissions, strong::min_revision},
     request::{
-        Due, failed,
-        fair_share::{Share, Turn},
-        load_shedding::Taken,
+        RequestContext, failed,
+        fair_share::{Admission, UserPermit},
+        load_shedding::AdmissionPermit,
         time_left,
-        trace::{Traced, Tracing},
+        trace::{TraceGuard, TraceHandle},
     },
     short_paths,
     strong::{self, transact::transact},
@@ -56,25 +57,30 @@ impl Handler for Node {
         self.view().epoch()
     }
 
-    fn access(&self) -> watch::Receiver<Arc<Access>> {
+    fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         self.replica.buckets.access().subscribe()
     }
 
-    fn connected(&self, who: &Holder) {
-        self.permissions.note_connected(who);
+    fn on_connected(&self, holder: &CertificateHolder) {
+        self.permissions.note_connected(holder);
     }
 
-    fn turned_away(&self, who: &Holder, from: SocketAddr, why: &str) {
-        tracing::debug!(who = who.name, %from, why, "turned away");
+    fn on_rejected(&self, holder: &CertificateHolder, from: SocketAddr, reason: &str) {
+        tracing::debug!(holder = holder.name, %from, reason, "connection rejected");
         if let Some(log) = self.permissions.audit() {
-            log.refused(who, Some(from), "connect", why);
+            log.record_rejection(holder, Some(from), "connect", reason);
         }
     }
 
-    fn handle(self: Arc<Self>, caller: Caller, envelope: Envelope, request: Request) -> Answer {
+    fn handle(
+        self: Arc<Self>,
+        caller: Caller,
+        envelope: Envelope,
+        request: Request,
+    ) -> HandlerReply {
         let scope = self.cluster.scope_of_request(envelope.bucket, &request);
         scope.run(|| {
-            self.meet(&caller, &envelope);
+            self.observe_caller(&caller, &envelope);
             let node = self.clone();
             self.with_access_checks(
                 scope,
@@ -82,8 +88,8 @@ impl Handler for Node {
                 envelope,
                 request,
                 |caller, envelope, request| match node.permissions.audit() {
-                    None => node.judge(caller, envelope, request),
-                    Some(_) => node.judge_and_note(caller, envelope, request),
+                    None => node.authorize(caller, envelope, request),
+                    Some(_) => node.authorize_and_audit(caller, envelope, request),
                 },
             )
         })
@@ -91,94 +97,106 @@ impl Handler for Node {
 }
 
 impl Node {
-    fn judge(self: Arc<Self>, caller: Caller, envelope: Envelope, request: Request) -> Answer {
-        match authorization::judge(&self.cluster, &caller, &envelope, &request) {
-            Verdict::Served => self.serve(caller, envelope, request),
-            Verdict::Refused(failure) => {
-                let kind = format!("{:?}", request.kind()).to_lowercase();
-                self.permissions.note_refused(&caller, &kind, &failure);
-                Answer::Now(failed(failure))
-            }
-            Verdict::AfterCatchUp => {
-                Answer::Later(Box::pin(self.serve_known(caller, envelope, request)))
-            }
-        }
-    }
-
-    /// The same, and what an operator does is written into the audit log. Refusals are, where they are made.
-    fn judge_and_note(
+    fn authorize(
         self: Arc<Self>,
         caller: Caller,
         envelope: Envelope,
         request: Request,
-    ) -> Answer {
-        let Some(deed) =
-            audit::deed(&envelope, &request, |bucket| self.replica.buckets.known(bucket))
-        else {
-            return self.judge(caller, envelope, request);
+    ) -> HandlerReply {
+        match authorization::authorize(&self.cluster, &caller, &envelope, &request) {
+            AuthorizationDecision::Allowed => self.serve(caller, envelope, request),
+            AuthorizationDecision::Refused(failure) => {
+                let kind = format!("{:?}", request.kind()).to_lowercase();
+                self.permissions.audit_denial(&caller, &kind, &failure);
+                HandlerReply::Ready(failed(failure))
+            }
+            AuthorizationDecision::AfterCatchUp => HandlerReply::Deferred(Box::pin(
+                self.serve_after_catch_up(caller, envelope, request),
+            )),
+        }
+    }
+
+    /// Like `authorize`, and also records operator actions in the audit log. Denials are logged
+    /// where they occur.
+    fn authorize_and_audit(
+        self: Arc<Self>,
+        caller: Caller,
+        envelope: Envelope,
+        request: Request,
+    ) -> HandlerReply {
+        let Some(action) = audit::describe_action(&envelope, &request, |bucket| {
+            self.replica.buckets.entry(bucket)
+        }) else {
+            return self.authorize(caller, envelope, request);
         };
-        let (who, from, node) = (caller.holder.clone(), caller.address, self.clone());
-        let note = move |reply: &Reply| {
+        let (holder, from, node) = (caller.holder.clone(), caller.address, self.clone());
+        let audit_reply = move |reply: &Reply| {
             if let Some(log) = node.permissions.audit() {
-                log.done(&who, from, &deed, reply);
+                log.record_request(&holder, from, &action, reply);
             }
         };
-        match self.judge(caller, envelope, request) {
-            Answer::Now(reply) => {
-                note(&reply);
-                Answer::Now(reply)
+        match self.authorize(caller, envelope, request) {
+            HandlerReply::Ready(reply) => {
+                audit_reply(&reply);
+                HandlerReply::Ready(reply)
             }
-            Answer::Later(reply) => Answer::Later(Box::pin(async move {
+            HandlerReply::Deferred(reply) => HandlerReply::Deferred(Box::pin(async move {
                 let reply = reply.await;
-                note(&reply);
+                audit_reply(&reply);
                 reply
             })),
         }
     }
 
-    /// Serves somebody whom only a newer view may know, when this node has it.
-    async fn serve_known(
+    /// Serves a caller that may be known only to a newer view, after fetching that view.
+    async fn serve_after_catch_up(
         self: Arc<Self>,
         caller: Caller,
         mut envelope: Envelope,
         request: Request,
     ) -> Reply {
         let deadline = self.clock.now() + time_left(&envelope);
-        catch_up::reached(&self.cluster, envelope.epoch, deadline).await;
+        catch_up::wait_for_epoch(&self.cluster, envelope.epoch, deadline).await;
         let left = deadline.saturating_duration_since(self.clock.now());
-        envelope.left_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        let answer = match authorization::judge(&self.cluster, &caller, &envelope, &request) {
-            Verdict::Served => self.serve(caller, envelope, request),
-            Verdict::Refused(failure) => {
+        envelope.remaining_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+        let response = match authorization::authorize(&self.cluster, &caller, &envelope, &request) {
+            AuthorizationDecision::Allowed => self.serve(caller, envelope, request),
+            AuthorizationDecision::Refused(failure) => {
                 let kind = format!("{:?}", request.kind()).to_lowercase();
-                self.permissions.note_refused(&caller, &kind, &failure);
+                self.permissions.audit_denial(&caller, &kind, &failure);
                 return failed(failure);
             }
-            Verdict::AfterCatchUp => return failed(too_late()),
+            AuthorizationDecision::AfterCatchUp => return failed(deadline_failure()),
         };
-        match answer {
-            Answer::Now(reply) => reply,
-            Answer::Later(reply) => reply.await,
+        match response {
+            HandlerReply::Ready(reply) => reply,
+            HandlerReply::Deferred(reply) => reply.await,
         }
     }
 
-    /// Gives a request that may be made to the part of the node that it is for.
-    fn serve(self: Arc<Self>, caller: Caller, envelope: Envelope, request: Request) -> Answer {
+    /// Dispatches an authorized request to the subsystem that handles it.
+    fn serve(
+        self: Arc<Self>,
+        caller: Caller,
+        envelope: Envelope,
+        request: Request,
+    ) -> HandlerReply {
         let (me, now) = (self.cluster.id, self.clock.now());
-        let due = Due::of(&envelope, now);
-        let at_any_time = is_answered_at_any_time(&request);
-        if !at_any_time && self.replica.lifecycle.actor().is_none() {
-            return Answer::Now(failed(self.not_yet()));
+        let ctx = RequestContext::new(&envelope, now);
+        let allowed_while_starting = is_allowed_while_starting(&request);
+        if !allowed_while_starting && self.replica.lifecycle.actor().is_none() {
+            return HandlerReply::Ready(failed(self.starting_failure()));
         }
-        // what nodes ask for themselves has no number, and whoever watches the ring or asks how we are wants nothing served
+        // Internal requests have no operation ID, and monitoring requests do not count as client
+        // load.
         if envelope.operation != 0
-            && !at_any_time
-            && !matches!(request, Request::Backup(_) | Request::Remains(_))
+            && !allowed_while_starting
+            && !matches!(request, Request::Backup(_) | Request::Residual(_))
         {
-            self.activity.served(now);
+            self.activity.record_request(now);
         }
         match request {
-            // what clients ask for: a node takes on no more of it than it can do
+            // Client requests, subject to admission control.
             Request::Write(_)
             | Request::StrongWrite(_)
             | Request::Get(_)
@@ -186,334 +204,382 @@ impl Node {
             | Request::Transact(_)
             | Request::List(_) => {
                 if envelope.role == Role::Node {
-                    return self.take_on_and_serve(None, caller, envelope, request, due);
+                    return self.admit_and_serve(None, caller, envelope, request, ctx);
                 }
                 let keeps_up = self.load_shedder.keeps_up();
-                let turn = match self.fair_shares.ask(caller.holder.id, keeps_up, now) {
-                    Turn::Now(share) => {
-                        return self.take_on_and_serve(Some(share), caller, envelope, request, due);
+                let admission = match self.fair_shares.request(caller.holder.id, keeps_up, now) {
+                    Admission::Now(share) => {
+                        return self.admit_and_serve(Some(share), caller, envelope, request, ctx);
                     }
-                    turn => turn,
+                    admission => admission,
                 };
-                Answer::Later(Box::pin(async move {
-                    let Some(share) = turn.comes(due.deadline).await else {
-                        return failed(too_late());
+                HandlerReply::Deferred(Box::pin(async move {
+                    let Some(share) = admission.wait(ctx.deadline).await else {
+                        return failed(deadline_failure());
                     };
-                    match self.take_on_and_serve(Some(share), caller, envelope, request, due) {
-                        Answer::Now(reply) => reply,
-                        Answer::Later(reply) => reply.await,
+                    match self.admit_and_serve(Some(share), caller, envelope, request, ctx) {
+                        HandlerReply::Ready(reply) => reply,
+                        HandlerReply::Deferred(reply) => reply.await,
                     }
                 }))
             }
-            // what belongs to a request that another node has taken on
-            Request::Replicate(asked) => {
-                let owner = asked.hint_for.map_or(me, NodeId);
-                let key = asked.key.clone();
-                self.about_key(envelope, owner, &key, due, move |node, envelope, due| {
-                    Answer::Later(Box::pin(async move {
-                        replica::replicate(&node.replica, &envelope, &asked, due).await
+            // Replica requests from a coordinator that has already admitted the client request.
+            Request::Replicate(args) => {
+                let owner = args.hint_for.map_or(me, NodeId);
+                let key = args.key.clone();
+                self.serve_key_request(envelope, owner, &key, ctx, move |node, envelope, ctx| {
+                    HandlerReply::Deferred(Box::pin(async move {
+                        replica::replicate(&node.replica, &envelope, &args, ctx).await
                     }))
                 })
             }
-            Request::Fetch(asked) => {
-                let key = asked.key.clone();
-                self.about_key(envelope, me, &key, due, move |node, envelope, due| {
-                    replica::fetch(&node.replica, &envelope, &asked, due)
+            Request::Fetch(args) => {
+                let key = args.key.clone();
+                self.serve_key_request(envelope, me, &key, ctx, move |node, envelope, ctx| {
+                    replica::fetch(&node.replica, &envelope, &args, ctx)
                 })
             }
-            Request::Batch(asked) => replica::batch::answer(&self.replica, &asked),
-            Request::Scan(asked) if !asked.through.is_empty() => {
-                Answer::Now(crate::repair::ranges::answer(&self.replica, &asked))
+            Request::Batch(args) => replica::batch::handle_batch(&self.replica, &args),
+            Request::Scan(args) if !args.through.is_empty() => {
+                HandlerReply::Ready(crate::repair::ranges::handle_scan(&self.replica, &args))
             }
-            Request::Scan(asked) => Answer::Now(scan(&self.replica, &envelope, &asked)),
-            // questions
-            Request::Explain(asked) => {
-                let key = asked.key.clone();
-                self.about_key(envelope, me, &key, due, move |node, _, due| {
-                    match node.may(&caller, Right::Read, due) {
+            Request::Scan(args) => HandlerReply::Ready(scan(&self.replica, &envelope, &args)),
+            // Diagnostics.
+            Request::Explain(args) => {
+                let key = args.key.clone();
+                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
+                    match node.check_right(&caller, Right::Read, ctx) {
                         Ok(()) => {
-                            let is_in_doubt = |peer| node.repair.is_in_doubt(peer);
-                            Answer::Now(explain(&node.coordinator, &asked, due, is_in_doubt))
+                            let is_recovering = |peer| node.repair.is_recovering(peer);
+                            HandlerReply::Ready(explain(
+                                &node.coordinator,
+                                &args,
+                                ctx,
+                                is_recovering,
+                            ))
                         }
-                        Err(refusal) => Answer::Now(failed(refusal)),
+                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
                     }
                 })
             }
-            // nobody shall take a node for ready whose process is about to end
-            Request::Status(_) => Answer::Now(match self.replica.disk.takes_writes() {
+            // A node whose process is about to exit must not appear ready.
+            Request::Status(_) => HandlerReply::Ready(match self.replica.disk.check_writable() {
                 Ok(()) => Reply::Status(Box::new(self.status())),
-                Err(error) => failed(replica::stopping(&error)),
+                Err(error) => failed(replica::storage_failure(&error)),
             }),
-            Request::Legs(_) => Answer::Now(Reply::Legs(self.coordinator.peer_latencies.report())),
-            // what keeps the cluster together
-            Request::Hello(_) => {
-                refused(ErrorCode::Malformed, "a hello begins a lane, nothing else")
+            Request::HopLatencies(_) => {
+                HandlerReply::Ready(Reply::HopLatencies(self.coordinator.peer_latencies.report()))
             }
-            Request::Ping(ping) => Answer::Now(self.pong(&caller, &envelope, ping)),
-            Request::Recall(asked) if self.is_about(&caller, asked.node) => {
-                let (replica, peer) = (self.replica.clone(), NodeId(asked.node));
+            // Cluster control.
+            Request::Hello(_) => refused(
+                ErrorCode::Malformed,
+                "a hello message is valid only at the start of a channel",
+            ),
+            Request::Ping(ping) => HandlerReply::Ready(self.pong(&caller, &envelope, ping)),
+            Request::Recall(args) if self.is_about(&caller, args.node) => {
+                let (replica, peer) = (self.replica.clone(), NodeId(args.node));
                 self.repair.note_restart(peer);
-                startup::answer(replica, asked, move || heartbeat::ping(&self, peer))
+                startup::handle_announcement(replica, args, move || heartbeat::ping(&self, peer))
             }
             Request::Recall(_) => {
-                refused(ErrorCode::NotPermitted, "members ask for themselves only")
+                refused(ErrorCode::NotPermitted, "a member may announce only its own start")
             }
             Request::View(query) => {
-                let update = catch_up::update(&self.cluster, Epoch(query.have));
-                let view = postcard::to_stdvec(&update).expect("a view is plain data");
-                Answer::Now(Reply::View(ViewReply { view: view.into() }))
+                let update = catch_up::update(&self.cluster, Epoch(query.known_epoch));
+                let view = postcard::to_stdvec(&update).expect("serializing a view cannot fail");
+                HandlerReply::Ready(Reply::View(ViewReply { view: view.into() }))
             }
             Request::Propose(proposal) => {
                 let reply = membership::propose(self.membership.clone(), caller, proposal);
-                Answer::Later(Box::pin(reply))
+                HandlerReply::Deferred(Box::pin(reply))
             }
-            Request::Raft(raft) => self.hear_voter(&caller, raft),
+            Request::Raft(raft) => self.handle_raft_message(&caller, raft),
             Request::Buckets(query) => {
-                Answer::Now(buckets::answer::all(&self.replica, &query, &caller))
+                HandlerReply::Ready(buckets::handlers::list(&self.replica, &query, &caller))
             }
-            Request::BucketChange(asked) => {
+            Request::BucketChange(args) => {
                 let (replica, permissions) = (self.replica.clone(), self.permissions.clone());
                 let change =
-                    buckets::answer::change(replica, permissions, caller, asked, due.deadline);
-                Answer::Later(Box::pin(change))
+                    buckets::handlers::change(replica, permissions, caller, args, ctx.deadline);
+                HandlerReply::Deferred(Box::pin(change))
             }
-            // partitions that move
-            // the reply's epoch is read after this step, and would vouch for a report of the view before
+            // Partition moves. The reply's epoch is read after this step, so a report from the
+            // previous view could otherwise be attributed to the new one.
             Request::Moves(_) if envelope.role == Role::Node && envelope.epoch > self.epoch() => {
-                refused(ErrorCode::StaleView, "this node has not heard of that view yet")
+                refused(ErrorCode::StaleView, "this node has not received that view yet")
             }
-            Request::Moves(_) => Answer::Now(Reply::Moves(rebalance::report(&self.rebalance))),
+            Request::Moves(_) => {
+                HandlerReply::Ready(Reply::Moves(rebalance::report(&self.rebalance)))
+            }
             Request::Copy(copy) => rebalance::send_page(&self.rebalance, caller, &copy),
-            Request::Covered(asked) => rebalance::covers(&self.rebalance, caller, &asked),
-            // anti-entropy
+            Request::Covered(args) => rebalance::covers(&self.rebalance, caller, &args),
+            // Anti-entropy.
             Request::CompareRoots(_) | Request::Compare(_) | Request::Entries(_) => {
-                Answer::Now(repair::answer::answer(&self.repair, caller, &envelope, &request))
+                HandlerReply::Ready(repair::responder::handle_request(
+                    &self.repair,
+                    caller,
+                    &envelope,
+                    &request,
+                ))
             }
-            Request::Collect(asked) => {
-                let collection = self.collection.clone();
-                Answer::Later(Box::pin(member::answer(collection, envelope.epoch, asked)))
+            Request::Collect(args) => {
+                let collector = self.collector.clone();
+                HandlerReply::Deferred(Box::pin(member::handle_step(
+                    collector,
+                    envelope.epoch,
+                    args,
+                )))
             }
-            // what operators ask for
-            Request::Remains(asked) => {
-                Answer::Now(remains::answer(&self.replica, envelope.bucket, &asked))
+            // Operator requests.
+            Request::Residual(args) => {
+                HandlerReply::Ready(residual::handle_query(&self.replica, envelope.bucket, &args))
             }
-            Request::Faults(asked) => {
-                let standing = self.standing_faults.get().map(Arc::as_ref);
-                Answer::Now(faults::answer(me, standing, &asked))
+            Request::Faults(args) => {
+                let active = self.active_faults.get().map(Arc::as_ref);
+                HandlerReply::Ready(faults::handle_request(me, active, &args))
             }
-            Request::Backup(asked) => {
-                Answer::Later(Box::pin(backup::answer(self.backups.clone(), asked)))
+            Request::Backup(args) => {
+                HandlerReply::Deferred(Box::pin(backup::handle_step(self.backups.clone(), args)))
             }
-            Request::Dump(asked) => Answer::Now(dump::dump(&self.replica, &asked)),
-            Request::RepairStatus(_) => Answer::Now(Reply::RepairStatus(self.repair.report())),
-            Request::RepairRun(run) if run.accept_loss => self.accept_loss(run.partition, due),
+            Request::Dump(args) => HandlerReply::Ready(dump::dump(&self.replica, &args)),
+            Request::RepairStatus(_) => {
+                HandlerReply::Ready(Reply::RepairStatus(self.repair.report()))
+            }
+            Request::RepairRun(run) if run.accept_loss => self.accept_loss(run.partition, ctx),
             Request::RepairRun(run) => {
-                Answer::Now(Reply::RepairRun(self.repair.run(run.partition.map(Partition))))
+                HandlerReply::Ready(Reply::RepairRun(self.repair.run(run.partition.map(Partition))))
             }
         }
     }
 
-    /// Accepts that what is left of one partition, or of all, is all there is. The work runs in a
-    /// task of its own, so it completes even if the caller disconnects.
-    fn accept_loss(self: Arc<Self>, partition: Option<u16>, due: Due) -> Answer {
+    /// Accepts the loss of data in one partition, or in all, and treats the remaining data as
+    /// complete. Runs in its own task, so it completes even if the caller disconnects.
+    fn accept_loss(self: Arc<Self>, partition: Option<u16>, ctx: RequestContext) -> HandlerReply {
         let (send, reply) = oneshot::channel();
         self.tasks.clone().spawn(async move {
-            revision_floor::before_accepting_loss(&self.replica, due.deadline).await;
+            min_revision::before_accepting_loss(&self.replica, ctx.deadline).await;
             let all = self.view().partitions().all();
             let named = |at: &Partition| partition.is_none_or(|only| at.0 == only);
-            tracing::warn!(?partition, "what is left is accepted as all there is");
+            tracing::warn!(
+                ?partition,
+                "data loss accepted: the remaining data is treated as complete"
+            );
             all.filter(named).for_each(|partition| {
-                self.replica.doubt.accept(partition);
-                self.replica.quarantine.accept(partition);
+                self.replica.unverified.accept_loss(partition);
+                self.replica.quarantine.accept_loss(partition);
             });
             self.replica.lifecycle.recovery.accept_loss(partition.map(Partition));
             let _ = send.send(Reply::RepairRun(self.repair.run(partition.map(Partition))));
         });
-        Answer::Later(Box::pin(reply.map(|reply| reply.unwrap_or_else(|_| failed(too_late())))))
+        HandlerReply::Deferred(Box::pin(
+            reply.map(|reply| reply.unwrap_or_else(|_| failed(deadline_failure()))),
+        ))
     }
 }
 
-/// What a node answers before it knows what it may say. The rest waits until it serves.
-fn is_answered_at_any_time(request: &Request) -> bool {
+/// Returns true for requests that a node handles while it is still starting. Others are rejected
+/// until it serves.
+fn is_allowed_while_starting(request: &Request) -> bool {
     matches!(
         request,
         Request::Hello(_)
             | Request::Ping(_)
             | Request::View(_)
             | Request::Status(_)
-            | Request::Legs(_)
+            | Request::HopLatencies(_)
             | Request::Recall(_)
             | Request::Raft(_)
             | Request::Faults(_)
             | Request::Propose(_)
             | Request::Moves(_)
             | Request::Buckets(_)
-            | Request::BucketChange(BucketChange { change: ChangeOfBuckets::Join, .. })
+            | Request::BucketChange(BucketChange { change: BucketChangeKind::Join, .. })
     )
 }
 
-/// Gives an answer, and with it the place of a request that was taken on.
-fn until_answered(taken: Taken, answer: impl Future<Output = Reply> + Send + 'static) -> Answer {
-    // not `async move`: that would hold the answer's future twice, which is most of what a request takes in memory
-    Answer::Later(Box::pin(answer.map(move |reply| {
-        drop(taken);
+/// Holds the admission permit until the reply is ready.
+fn hold_until_reply(
+    permit: AdmissionPermit,
+    response: impl Future<Output = Reply> + Send + 'static,
+) -> HandlerReply {
+    // Not `async move`: that would store the reply future twice, and it is most of a request's
+    // memory.
+    HandlerReply::Deferred(Box::pin(response.map(move |reply| {
+        drop(permit);
         reply
     })))
 }
 
 impl Node {
-    /// Learns from whoever speaks: that it is there, where, and whether the ring has changed.
-    fn meet(self: &Arc<Self>, caller: &Caller, envelope: &Envelope) {
+    /// Records what an incoming request reveals about a peer: its liveness, address and epoch.
+    fn observe_caller(self: &Arc<Self>, caller: &Caller, envelope: &Envelope) {
         let Some(peer) = caller.node else { return };
         if !self.cluster.failure_detector.is_up(peer) {
-            self.cluster.transport.heard_from(peer);
+            self.cluster.transport.on_peer_activity(peer);
         }
         if envelope.epoch > self.epoch()
             && let Some(address) = caller.address
-            && authorization::is_believed(&self.cluster, peer)
+            && authorization::is_trusted_view_source(&self.cluster, peer)
         {
-            self.cluster.transport.meet(peer, address); // or nobody could be asked for the view that we miss
+            // Otherwise the newer view could not be fetched from this peer.
+            self.cluster.transport.add_provisional_peer(peer, address);
         }
-        self.cluster.heard_epoch(peer, envelope.epoch);
+        self.cluster.on_peer_epoch(peer, envelope.epoch);
     }
 
-    /// Takes on a request of a client whose turn it is, if the node keeps up.
-    fn take_on_and_serve(
+    /// Admits and serves a client request, unless the node is overloaded.
+    fn admit_and_serve(
         self: Arc<Self>,
-        share: Option<Share>,
+        share: Option<UserPermit>,
         caller: Caller,
         envelope: Envelope,
         request: Request,
-        due: Due,
-    ) -> Answer {
-        match self.load_shedder.take_on(share, &*self.clock) {
-            Ok(taken) => self.serve_client(taken, caller, envelope, request, due),
-            Err(refusal) => Answer::Now(failed(refusal)),
+        ctx: RequestContext,
+    ) -> HandlerReply {
+        match self.load_shedder.admit(share, &*self.clock) {
+            Ok(permit) => self.serve_client(permit, caller, envelope, request, ctx),
+            Err(refusal) => HandlerReply::Ready(failed(refusal)),
         }
     }
 
-    /// Coordinates a request of a client. Clients leave the planning to us, whatever view they have.
+    /// Coordinates a client request using this node's view, regardless of the client's.
     fn serve_client(
         self: Arc<Self>,
-        taken: Taken,
+        permit: AdmissionPermit,
         caller: Caller,
         envelope: Envelope,
         request: Request,
-        due: Due,
-    ) -> Answer {
+        ctx: RequestContext,
+    ) -> HandlerReply {
         let me = self.cluster.id;
-        if envelope.left_ms == 0 {
-            return Answer::Now(failed(too_late()));
+        if envelope.remaining_ms == 0 {
+            return HandlerReply::Ready(failed(deadline_failure()));
         }
         match request {
-            Request::Write(asked) => {
-                let asked = permissions::of_user(&caller, asked);
-                let key = asked.key.clone();
-                self.about_key(envelope, me, &key, due, move |node, _, due| {
-                    match node.may(&caller, Right::Write, due) {
+            Request::Write(args) => {
+                let args = permissions::with_user(&caller, args);
+                let key = args.key.clone();
+                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
+                    match node.check_right(&caller, Right::Write, ctx) {
                         Ok(()) => {
-                            until_answered(taken, write(node.coordinator.clone(), asked, due))
+                            hold_until_reply(permit, write(node.coordinator.clone(), args, ctx))
                         }
-                        Err(refusal) => Answer::Now(failed(refusal)),
+                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
                     }
                 })
             }
-            Request::StrongWrite(asked) => {
-                let key = asked.write.key.clone();
-                self.about_key(envelope, me, &key, due, move |node, _, due| {
-                    match node.may(&caller, Right::Write, due) {
-                        Ok(()) => until_answered(taken, async move {
-                            strong::write::answer_to(&node.strong, asked, due).await
+            Request::StrongWrite(args) => {
+                let key = args.write.key.clone();
+                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
+                    match node.check_right(&caller, Right::Write, ctx) {
+                        Ok(()) => hold_until_reply(permit, async move {
+                            strong::write::handle_write(&node.strong, args, ctx).await
                         }),
-                        Err(refusal) => Answer::Now(failed(refusal)),
+                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
                     }
                 })
             }
-            Request::Get(asked) => {
-                let key = asked.key.clone();
-                self.about_key(envelope, me, &key, due, move |node, _, due| {
-                    match node.may(&caller, Right::Read, due) {
-                        // who waits is no work
-                        Ok(()) if let Some(than) = asked.newer_than => Answer::Later(Box::pin(
-                            strong::watch::newer(node.strong.clone(), asked, than, due),
-                        )),
-                        Ok(()) if node.reads_in_place() => {
-                            until_answered(taken, get(node.coordinator.clone(), asked, due)).begun()
+            Request::Get(args) => {
+                let key = args.key.clone();
+                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
+                    match node.check_right(&caller, Right::Read, ctx) {
+                        // A waiting watch does not hold an admission permit.
+                        Ok(()) if let Some(revision) = args.newer_than => {
+                            HandlerReply::Deferred(Box::pin(strong::watch::wait_for_newer(
+                                node.strong.clone(),
+                                args,
+                                revision,
+                                ctx,
+                            )))
                         }
-                        Ok(()) => until_answered(taken, get(node.coordinator.clone(), asked, due)),
-                        Err(refusal) => Answer::Now(failed(refusal)),
+                        Ok(()) if node.reads_inline() => {
+                            hold_until_reply(permit, get(node.coordinator.clone(), args, ctx))
+                                .poll_once()
+                        }
+                        Ok(()) => {
+                            hold_until_reply(permit, get(node.coordinator.clone(), args, ctx))
+                        }
+                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
                     }
                 })
             }
-            Request::Many(asked) => until_answered(taken, async move {
-                many(&self.coordinator, caller, asked, due, envelope.trace).await
+            Request::Many(args) => hold_until_reply(permit, async move {
+                many(&self.coordinator, caller, args, ctx, envelope.trace).await
             }),
-            Request::Transact(asked) => {
-                let first = asked.read().and_then(|parts| parts.into_iter().next());
+            Request::Transact(args) => {
+                let first = args.decode_parts().and_then(|parts| parts.into_iter().next());
                 let key = first.map(|part| part.key).unwrap_or_default();
-                self.about_key(envelope, me, &key, due, move |node, _, due| {
-                    match node.may(&caller, Right::Write, due) {
-                        Ok(()) => until_answered(taken, transact(node.strong.clone(), asked, due)),
-                        Err(refusal) => Answer::Now(failed(refusal)),
+                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
+                    match node.check_right(&caller, Right::Write, ctx) {
+                        Ok(()) => {
+                            hold_until_reply(permit, transact(node.strong.clone(), args, ctx))
+                        }
+                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
                     }
                 })
             }
-            Request::List(asked) => match self.may(&caller, Right::Read, due) {
+            Request::List(args) => match self.check_right(&caller, Right::Read, ctx) {
                 Ok(()) => {
-                    let reply = async move { list(&self.coordinator, &asked, due).await };
-                    until_answered(taken, reply)
+                    let reply = async move { list(&self.coordinator, &args, ctx).await };
+                    hold_until_reply(permit, reply)
                 }
-                Err(refusal) => Answer::Now(failed(refusal)),
+                Err(refusal) => HandlerReply::Ready(failed(refusal)),
             },
-            _ => unreachable!("clients ask for these"),
+            _ => unreachable!("only client requests are passed to serve_client"),
         }
     }
 
     /// Checks that the caller has a right to the bucket of the request.
-    fn may(&self, caller: &Caller, right: Right, due: Due) -> Result<(), Failure> {
-        permissions::may(&self.permissions, caller, right, due.bucket)
+    fn check_right(
+        &self,
+        caller: &Caller,
+        right: Right,
+        ctx: RequestContext,
+    ) -> Result<(), Failure> {
+        permissions::check_right(&self.permissions, caller, right, ctx.bucket)
     }
 
-    /// Whether a read begins without a task of its own. As a task it is in a queue of ours: there what is too much can be counted and
-    /// refused, and another thread can take it.
-    fn reads_in_place(&self) -> bool {
-        short_paths::are_on() && !threads::are_several() && self.load_shedder.keeps_up()
+    /// Returns true if a read starts inline instead of in its own task. A task is queued, which
+    /// lets the node measure and shed excess load and lets another thread run it.
+    fn reads_inline(&self) -> bool {
+        short_paths::are_on() && !threads::is_multi_threaded() && self.load_shedder.keeps_up()
     }
 
-    /// Serves what is asked about a key: at once if this node knows the bucket, and as much of the ring as whoever has planned it;
-    /// otherwise when it has caught up. `owner` is whose copy is spoken of.
-    fn about_key(
+    /// Serves a request for a key. If this node does not know the bucket or is behind the view that
+    /// the request was planned under, it catches up first. `owner` is the owner whose replica the
+    /// request addresses.
+    fn serve_key_request(
         self: Arc<Self>,
         envelope: Envelope,
         owner: NodeId,
         key: &[u8],
-        due: Due,
-        serve: impl FnOnce(Arc<Self>, Envelope, Due) -> Answer + Send + 'static,
-    ) -> Answer {
-        if envelope.left_ms == 0 {
-            return Answer::Now(failed(too_late()));
+        ctx: RequestContext,
+        serve: impl FnOnce(Arc<Self>, Envelope, RequestContext) -> HandlerReply + Send + 'static,
+    ) -> HandlerReply {
+        if envelope.remaining_ms == 0 {
+            return HandlerReply::Ready(failed(deadline_failure()));
         }
-        if self.replica.knows_enough(&envelope, owner, key) && !envelope.trace {
-            return serve(self, envelope, due);
+        if self.replica.can_serve_now(&envelope, owner, key) && !envelope.trace {
+            return serve(self, envelope, ctx);
         }
-        let is_unheard_of = self.replica.buckets.is_unheard_of(envelope.bucket);
+        let is_unknown_bucket = self.replica.buckets.is_unknown(envelope.bucket);
         let is_behind = self.replica.is_behind(&envelope, owner, key);
-        Answer::Later(Box::pin(async move {
-            let tracing = envelope.trace.then(|| Tracing::begin(&self.traces, self.clock.now()));
-            let traced = tracing.as_ref().map_or(Traced::No, Tracing::traced);
-            let due = Due { traced, ..due };
-            if is_unheard_of {
-                buckets::gossip::learn(&self.replica, envelope.bucket, due.deadline).await;
+        HandlerReply::Deferred(Box::pin(async move {
+            let tracing = envelope.trace.then(|| TraceGuard::begin(&self.traces, self.clock.now()));
+            let traced = tracing.as_ref().map_or(TraceHandle::Off, TraceGuard::traced);
+            let ctx = RequestContext { traced, ..ctx };
+            if is_unknown_bucket {
+                buckets::gossip::look_up(&self.replica, envelope.bucket, ctx.deadline).await;
             }
             if is_behind {
-                fence::wait_for(&self.cluster, envelope.epoch, due.deadline).await;
+                fence::wait_for(&self.cluster, envelope.epoch, ctx.deadline).await;
             }
-            if is_unheard_of || is_behind {
-                self.traces.note(due, Deed::CaughtUp);
+            if is_unknown_bucket || is_behind {
+                self.traces.record(ctx, TraceEvent::CaughtUp);
             }
-            let reply = match serve(self, envelope, due) {
-                Answer::Now(reply) => reply,
-                Answer::Later(reply) => reply.await,
+            let reply = match serve(self, envelope, ctx) {
+                HandlerReply::Ready(reply) => reply,
+                HandlerReply::Deferred(reply) => reply.await,
             };
             match tracing {
                 Some(tracing) => tracing.end(reply),
@@ -522,66 +588,66 @@ impl Node {
         }))
     }
 
-    /// The answer to a ping: what this node holds and knows, in a few numbers.
+    /// Builds the reply to a ping, which summarizes this node's state.
     fn pong(self: &Arc<Self>, caller: &Caller, envelope: &Envelope, ping: Ping) -> Reply {
         let sender = NodeId(ping.node);
         if caller.node == Some(sender) {
             self.cluster.starts.record(sender, ping.start);
-            buckets::gossip::heard(&self.replica, sender, ping.buckets);
+            buckets::gossip::on_peer_digest(&self.replica, sender, ping.buckets);
         }
         if self.replica.lifecycle.actor().is_none() {
-            return failed(self.not_yet()); // so that nobody counts on us
+            return failed(self.starting_failure()); // Peers must not treat this node as up yet.
         }
-        let mut roots = Roots::default();
+        let mut roots = RootsDigest::default();
         if let Some(peer) = caller.node {
-            self.repair.heard(peer, ping.roots, envelope.epoch);
+            self.repair.on_peer_roots(peer, ping.roots, envelope.epoch);
             roots = self.repair.roots(peer);
         }
         Reply::Pong(Pong {
             node: self.cluster.id.0,
             start_id: self.replica.lifecycle.start_id(),
             fence: self.cluster.restart_fence.token(),
-            round_floor: self.replica.steps.floor(),
+            min_round: self.replica.paxos.min_round(),
             roots,
             wall_ms: self.clock.wall_ms(),
             buckets: self.replica.buckets.digest(),
         })
     }
 
-    /// A message between voters goes to the membership log.
-    fn hear_voter(&self, caller: &Caller, raft: Raft) -> Answer {
+    /// Passes a Raft message to the membership log.
+    fn handle_raft_message(&self, caller: &Caller, raft: RaftRequest) -> HandlerReply {
         let Some(peer) = caller.node else {
-            let detail = "only voters speak of the log, and they say who they are";
+            let detail = "Raft messages are accepted only from voters that identify themselves";
             return refused(ErrorCode::NotPermitted, detail);
         };
-        let heard = self.membership.log.hear(peer, raft.message);
-        Answer::Later(Box::pin(async move {
-            match heard.await {
+        let response = self.membership.log.handle_message(peer, raft.message);
+        HandlerReply::Deferred(Box::pin(async move {
+            match response.await {
                 Ok(message) => Reply::Raft(RaftReply { message }),
-                Err(why) => failed(Failure::refused(ErrorCode::Stopping, why)),
+                Err(reason) => failed(Failure::refused(ErrorCode::Stopping, reason)),
             }
         }))
     }
 
-    /// The refusal of a node that does not serve yet.
-    fn not_yet(&self) -> Failure {
+    /// Returns the error for a node that is not serving yet.
+    fn starting_failure(&self) -> Failure {
         let detail =
-            format!("{} is starting: {}", self.cluster.id, self.replica.lifecycle.rising());
-        Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::Rising, detail) }
+            format!("{} is starting: {}", self.cluster.id, self.replica.lifecycle.startup_status());
+        Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::Starting, detail) }
     }
 
-    /// Whether a member speaks of itself.
+    /// Returns true if the caller is the given node and is another member of the cluster.
     fn is_about(&self, caller: &Caller, node: u32) -> bool {
         let node = NodeId(node);
         caller.node == Some(node) && node != self.cluster.id && self.view().member(node).is_some()
     }
 }
 
-fn refused(code: ErrorCode, detail: impl Into<String>) -> Answer {
-    Answer::Now(failed(Failure::refused(code, detail)))
+fn refused(code: ErrorCode, detail: impl Into<String>) -> HandlerReply {
+    HandlerReply::Ready(failed(Failure::refused(code, detail)))
 }
 
-fn too_late() -> Failure {
-    let detail = "the time of the request was over when it arrived";
+fn deadline_failure() -> Failure {
+    let detail = "the request's deadline passed before it could be started";
     Failure::refused(ErrorCode::DeadlinePassed, detail)
 }

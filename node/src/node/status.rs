@@ -1,4 +1,4 @@
-//! What a node says of itself.
+//! Collects the node's status report.
 
 use atoll_transport::Handler as _;
 use atoll_wire::NodeStatus;
@@ -8,7 +8,7 @@ use super::Node;
 impl Node {
     pub(super) fn status(&self) -> NodeStatus {
         let tombstones = self.replica.trees.tombstones(None);
-        let collection = self.collection.status();
+        let gc_status = self.collector.status();
         NodeStatus {
             node: self.cluster.id.0,
             incarnation: self.replica.lifecycle.incarnation(),
@@ -17,7 +17,7 @@ impl Node {
             uptime_ms: u64::try_from((self.clock.now() - self.started).as_millis()).unwrap_or(0),
             wall_ms: self.clock.wall_ms(),
             clock_ahead_ms: self.cluster.hybrid_clock.ahead_ms(&*self.clock),
-            clock_problem: self.cluster.hybrid_clock.why_not(&*self.clock),
+            clock_problem: self.cluster.hybrid_clock.skew_problem(&*self.clock),
             resident_bytes: resident_bytes(),
             cpu_micros: cpu_micros(),
             keys: self.replica.trees.all_keys(),
@@ -27,13 +27,13 @@ impl Node {
             certificate_expires_ms: self.certificate.expires_ms(),
             certificate_problem: self.certificate.problem(),
             durable_sequence: self.replica.disk.commit(),
-            rising: self.replica.lifecycle.rising(),
-            doubt: self.replica.doubt.why(),
-            partitions_in_doubt: u32::try_from(
-                self.replica.doubt.partition_count(self.replica.buckets.any_strong()),
+            starting_reason: self.replica.lifecycle.startup_status(),
+            recovery_reason: self.replica.unverified.reason(),
+            unverified_partitions: u32::try_from(
+                self.replica.unverified.partition_count(self.replica.buckets.any_strong()),
             )
             .unwrap_or(u32::MAX),
-            keys_in_doubt: self.replica.quarantine.key_count() as u64,
+            unverified_keys: self.replica.quarantine.key_count() as u64,
             quarantined_ranges: self.replica.quarantine.range_count() as u64,
             tombstones: tombstones.to_collect + tombstones.permanent,
             scrubbed: self.repair.scrubbed.rows(),
@@ -53,17 +53,17 @@ impl Node {
             unmet: self.request_stats.unmet(),
             reads_behind: self.request_stats.reads_behind(),
             peers: self.cluster.failure_detector.status(|peer| self.replica.hints.count(peer)),
-            unheard: self.unsynchronized_peers().iter().map(|peer| peer.0).collect(),
+            unconfirmed: self.unsynchronized_peers().iter().map(|peer| peer.0).collect(),
             waits_for: self.replica.lifecycle.recovery.waits_for().iter().map(|it| it.0).collect(),
-            collected: collection.collected,
-            expired: collection.expired,
-            collection_lag_ms: collection.lag_ms,
-            collection_obstacle: collection.obstacle,
+            collected: gc_status.collected,
+            expired: gc_status.expired,
+            gc_lag_ms: gc_status.lag_ms,
+            gc_blocked_reason: gc_status.blocker,
         }
     }
 }
 
-/// Resident memory of this process, where the system tells.
+/// Returns the resident memory of this process in bytes, or 0 if unavailable.
 fn resident_bytes() -> u64 {
     const PAGE_BYTES: u64 = 4096;
     let Ok(text) = std::fs::read_to_string("/proc/self/statm") else { return 0 };
@@ -71,13 +71,14 @@ fn resident_bytes() -> u64 {
     pages.unwrap_or(0) * PAGE_BYTES
 }
 
-/// Processor time of this process, where the system tells: user and system time, in the hundredths of a second that Linux
-/// counts in for all its users.
+/// Returns the user plus system CPU time of this process in microseconds, or 0 if unavailable.
+/// Linux reports it in ticks of 10 ms.
 fn cpu_micros() -> u64 {
     const TICK_MICROS: u64 = 10_000;
     let Ok(text) = std::fs::read_to_string("/proc/self/stat") else { return 0 };
-    // the program's name, in brackets, may hold blanks; user and system time are the 12th and 13th word behind it
-    let Some((_, words)) = text.rsplit_once(')') else { return 0 };
-    let times = words.split_whitespace().skip(11).take(2);
+    // The program name, in parentheses, may contain spaces. User and system time are the 12th and
+    // 13th fields after it.
+    let Some((_, fields)) = text.rsplit_once(')') else { return 0 };
+    let times = fields.split_whitespace().skip(11).take(2);
     times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * TICK_MICROS
 }

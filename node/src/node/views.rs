@@ -1,14 +1,14 @@
-//! How a node comes to a new view: to stable storage first, then everywhere at once.
+//! Installs a new view: first on stable storage, then atomically in all subsystems.
 //!
-//! A view that is spoken of (every reply carries its epoch) is one that no crash takes back: whoever has said that it knows
-//! of a change refuses for ever what was planned before it. Between the fsync and the moment in which all parts follow
-//! no other step runs.
+//! Every reply carries the node's epoch, so a published view must survive a crash: a node that has
+//! acknowledged a change must permanently reject requests planned before it. No other task runs
+//! between the fsync and the update of the subsystems.
 
 use std::sync::Arc;
 
-use atoll_ring::{Entry, Epoch, NodeId, Partition, View};
-use atoll_transport::Boxed;
-use atoll_wire::Ack;
+use atoll_ring::{Epoch, MembershipEntry, NodeId, Partition, View};
+use atoll_transport::BoxFuture;
+use atoll_wire::AckLevel;
 use bytes::Bytes;
 
 use super::{Node, heartbeat};
@@ -16,22 +16,23 @@ use crate::{
     cluster::catch_up,
     membership::{ViewAdopter, startup},
     mutation::{self, Mutation},
-    replica::strong::{moves, revision_floor},
-    storage::{Space, StoreError, Write, meta, rows},
+    replica::strong::{min_revision, moves},
+    storage::{Keyspace, RowWrite, StoreError, meta, rows},
     threads::Scope,
 };
 
-/// Entries that are kept, for whoever is that far behind and for people. A view of all before them is sent instead.
-const PASSED_MAX: u64 = 512;
+/// Number of membership entries retained for lagging peers and for `ring history`. A peer that is
+/// further behind receives the full view.
+const HISTORY_ENTRIES_MAX: u64 = 512;
 
 impl ViewAdopter for Node {
     fn adopt_view(
         self: Arc<Self>,
         next: View,
-        passed: Vec<Entry>,
-        riders: Vec<Write>,
-    ) -> Boxed<Result<(), StoreError>> {
-        Box::pin(async move { self.adopt(next, &passed, riders).await })
+        history: Vec<MembershipEntry>,
+        extra_writes: Vec<RowWrite>,
+    ) -> BoxFuture<Result<(), StoreError>> {
+        Box::pin(async move { self.adopt(next, &history, extra_writes).await })
     }
 }
 
@@ -39,73 +40,86 @@ impl Node {
     /// Adopts the view of any peer that is ahead. Returns when the storage fails.
     pub(super) async fn follow_views(self: Arc<Self>) {
         loop {
-            let (view, passed) = catch_up::next_view(&self.cluster).await;
-            if self.adopt(view, &passed, Vec::new()).await.is_err() {
+            let (view, history) = catch_up::next_view(&self.cluster).await;
+            if self.adopt(view, &history, Vec::new()).await.is_err() {
                 return;
             }
         }
     }
 
-    /// Takes over a newer view, and what led to it as far as it is known; writes of the log's own go along in the same
-    /// commit. Does nothing but those writes if the view is not newer than ours.
+    /// Persists and installs a newer view, together with the known entries that led to it.
+    /// `extra_writes` are included in the same commit. If the view is not newer, only
+    /// `extra_writes` are applied.
     ///
     /// # Errors
     /// The storage failed.
     pub async fn adopt(
         self: &Arc<Self>,
         next: View,
-        passed: &[Entry],
-        mut riders: Vec<Write>,
+        history: &[MembershipEntry],
+        mut extra_writes: Vec<RowWrite>,
     ) -> Result<(), StoreError> {
-        let _turn = self.adopting.acquire().await.expect("it is never closed");
+        let _permit = self.adoption_lock.acquire().await.expect("the semaphore is never closed");
         let newer = next.epoch() > self.view().epoch();
-        if newer && mutation::is_on(Mutation::SpeakOfViewEarly) {
+        if newer && mutation::is_on(Mutation::PublishViewEarly) {
             self.publish(Arc::new(next.clone()))?;
         }
         if newer {
-            let bytes = postcard::to_stdvec(&next).expect("a view is plain data");
-            riders.push(meta::write(Bytes::from_static(rows::VIEW), &bytes));
-            for gone in (self.view().epoch().0..next.epoch().0).rev() {
-                let Some(gone) = (gone + 1).checked_sub(PASSED_MAX) else { break };
-                riders.push(Write {
-                    space: Space::Meta,
-                    row: rows::passed(Epoch(gone)),
+            let bytes = postcard::to_stdvec(&next).expect("serializing a view cannot fail");
+            extra_writes.push(meta::write(Bytes::from_static(rows::VIEW), &bytes));
+            for expired_epoch in (self.view().epoch().0..next.epoch().0).rev() {
+                let Some(expired_epoch) = (expired_epoch + 1).checked_sub(HISTORY_ENTRIES_MAX)
+                else {
+                    break;
+                };
+                extra_writes.push(RowWrite {
+                    space: Keyspace::Meta,
+                    row: rows::history_entry(Epoch(expired_epoch)),
                     value: None,
                 });
             }
-            for entry in passed {
-                let bytes = postcard::to_stdvec(entry).expect("an entry is plain data");
-                riders.push(meta::write(rows::passed(entry.epoch), &bytes));
+            for entry in history {
+                let bytes = postcard::to_stdvec(entry).expect("serializing an entry cannot fail");
+                extra_writes.push(meta::write(rows::history_entry(entry.epoch), &bytes));
             }
         }
         if newer {
-            riders.extend(moves::begin_empty(&self.replica, &next)?);
+            extra_writes.extend(moves::clear_regained_partitions(&self.replica, &next)?);
         }
-        let mut has_doubted_new = false;
+        let mut has_marked_new_partitions = false;
         loop {
             if newer {
-                riders.extend(self.replica.doubt.follow(
+                extra_writes.extend(self.replica.unverified.follow(
                     &self.view(),
                     &next,
                     self.cluster.id,
                     self.clock.now(),
                 ));
-                let is_forgetful = self.cluster.view_confirmation.is_forgetful();
-                if is_forgetful && !has_doubted_new && !mutation::is_on(Mutation::TrustView) {
-                    riders.extend(startup::doubt_new(&self.replica, &next));
-                    has_doubted_new = true;
+                let may_be_stale = self.cluster.view_confirmation.may_be_stale();
+                if may_be_stale
+                    && !has_marked_new_partitions
+                    && !mutation::is_on(Mutation::TrustView)
+                {
+                    extra_writes
+                        .extend(startup::mark_new_partitions_unverified(&self.replica, &next));
+                    has_marked_new_partitions = true;
                 }
             }
-            if riders.is_empty() {
+            if extra_writes.is_empty() {
                 break;
             }
-            // while this is written the node may notice that it has lost memory, and doubts what it owns by the view before: so once more
-            self.replica.disk.write(std::mem::take(&mut riders), Ack::Durable).done().await?;
+            // During this write the node may detect a data loss and mark partitions as unverified
+            // under the old view, so loop again.
+            self.replica
+                .disk
+                .write(std::mem::take(&mut extra_writes), AckLevel::Durable)
+                .done()
+                .await?;
         }
         if newer { self.publish(Arc::new(next)) } else { Ok(()) }
     }
 
-    /// All parts follow the view, in one step.
+    /// Updates all subsystems to the new view atomically.
     fn publish(self: &Arc<Self>, next: Arc<View>) -> Result<(), StoreError> {
         Scope::Node.assert_held();
         let before = self.cluster.replace_view(next.clone());
@@ -115,36 +129,38 @@ impl Node {
                 Some(since) => {
                     format!("{} was removed from the ring in epoch {since}", self.cluster.id)
                 }
-                None => format!("{} is no member of the ring", self.cluster.id),
+                None => format!("{} is not a member of the ring", self.cluster.id),
             });
-            self.replica.disk.give_up(removed); // nothing is acknowledged under this id any more
+            // Nothing may be acknowledged under this node ID any more.
+            self.replica.disk.fail_permanently(removed);
             return Ok(());
         }
-        if mutation::is_on(Mutation::ForgetLease) && self.replica.lifecycle.actor().is_some() {
+        if mutation::is_on(Mutation::ForgetReservation) && self.replica.lifecycle.actor().is_some()
+        {
             let keeps = |view: &View, at| view.owners(at).contains(self.cluster.id);
             let lost = |at: &Partition| keeps(&before, *at) && !keeps(&next, *at);
             next.partitions()
                 .all()
                 .filter(lost)
-                .for_each(|at| self.replica.lifecycle.life().leases.forget(at));
+                .for_each(|at| self.replica.lifecycle.incarnation_state().reservations.forget(at));
         }
-        revision_floor::follow_view(&self.replica, &before, &next);
+        min_revision::follow_view(&self.replica, &before, &next);
         let members: Vec<_> =
             next.members().iter().map(|member| (member.id, member.address)).collect();
-        self.cluster.transport.follow(&members);
+        self.cluster.transport.set_members(&members);
         self.coordinator.peer_latencies.follow(|node| next.member(node).is_some());
         let others: Vec<NodeId> =
             members.iter().map(|(id, _)| *id).filter(|id| *id != self.cluster.id).collect();
-        self.cluster.failure_detector.follow(&others);
+        self.cluster.failure_detector.set_peers(&others);
         self.replica.lifecycle.recovery.follow(&before, &next);
-        self.cluster.hybrid_clock.follow(&others);
-        self.replica.watches.look_at_all();
-        self.replica.floors.follow(&next, self.cluster.id);
+        self.cluster.hybrid_clock.set_peers(&others);
+        self.replica.watches.reread_all();
+        self.replica.watermarks.follow(&next, self.cluster.id);
         self.repair.follow(&next)?;
         for other in others.into_iter().filter(|other| before.member(*other).is_none()) {
-            self.tasks.spawn(heartbeat::watch(self.clone(), other));
+            self.tasks.spawn(heartbeat::heartbeat_loop(self.clone(), other));
             if self.replica.lifecycle.actor().is_some() {
-                self.care_for(other);
+                self.start_repair_tasks(other);
             }
         }
         self.cluster.confirm_view();

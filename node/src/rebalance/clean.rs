@@ -1,13 +1,16 @@
-//! Cleanup: a former owner hands over what it still holds of partitions that it owns no longer, and deletes it. So does
-//! an owner that has moved back among the owners of a partition with the rows of buckets that only those before it keep.
+//! Cleanup: a former owner hands off and deletes its rows of partitions that it no longer owns. An
+//! owner that moved down the preference list does the same for buckets whose replication factor no
+//! longer includes it.
 //!
-//! Key by key, and never on trust: a row goes when an owner has said that it holds the same on stable storage, or has
-//! acknowledged, fsynced, what was sent to it; and only if the row is still what was asked about, and still not ours. Leases stay for ever: a counter is never given twice, whoever owns the partition.
+//! Each row is verified individually. It is deleted only after an owner has confirmed an identical
+//! durable copy or has fsynced the row sent to it, and only if the row is unchanged and still
+//! orphaned. Counter reservations are never deleted, so that no counter is assigned twice even if
+//! the partition returns.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_ring::{Epoch, NodeId, Partition};
-use atoll_wire::{Ack, Covered, Lane, Replicate, Reply, Request};
+use atoll_wire::{AckLevel, Channel, CoverageRequest, ReplicateRequest, Reply, Request};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 
@@ -15,61 +18,64 @@ use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
     rebalance::Rebalance,
-    replica::{LocalReplica, Own, buckets::of_row, fence, strong::is_strong},
-    storage::{Space, StoreError, Write, rows, summary::Summary},
-    testing::faulty_store::Step,
+    replica::{LocalCopy, LocalReplica, buckets::bucket_of_row, fence, strong::is_strong},
+    storage::{Keyspace, RowWrite, StoreError, rows, summary::RecordSummary},
+    testing::faulty_store::MoveStep,
 };
 
-/// Rows asked about at once, and the most bytes of their names.
+/// Maximum number of rows per request, and maximum total size of their keys.
 const PAGE: usize = 1024;
 const PAGE_BYTES: usize = 256 << 10;
 
-/// Rows sent at the same time that the owner does not hold.
-const SENT_AT_ONCE: usize = 4;
+/// Maximum number of rows sent concurrently to an owner that lacks them.
+const CONCURRENT_SENDS_MAX: usize = 4;
 
-/// How long an owner may take.
-const CALL_LIMIT: Duration = Duration::from_secs(8);
+/// Timeout for an owner's response.
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long to wait when no owner took everything.
+/// Delay before retrying an incomplete handoff.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How often to look at every partition again, whatever is believed of it.
-const SURVEY_EVERY: Duration = Duration::from_secs(600);
+/// Interval at which all partitions are rescanned, including those believed to be clean.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Partitions looked at in one go.
-const LOOK: usize = 64;
+/// Partitions checked before yielding.
+const SURVEY_BATCH: usize = 64;
 
-/// Partitions of which this node holds nothing, with the epoch in which each last changed.
-type Clean = BTreeMap<Partition, Epoch>;
+/// Partitions without orphaned rows, with the epoch in which each last changed.
+type CleanPartitions = BTreeMap<Partition, Epoch>;
 
-/// Hands over whatever there is, as the views come. For ever.
-pub(crate) async fn watch(rebalance: Arc<Rebalance>) {
-    let mut clean = Clean::new();
+/// Hands off orphaned rows after each view change. Returns only if storage fails.
+pub(crate) async fn cleanup_loop(rebalance: Arc<Rebalance>) {
+    let mut clean = CleanPartitions::new();
     loop {
         let changed = rebalance.cluster.catch_up.changed.notified();
         tokio::pin!(changed);
-        changed.as_mut().enable(); // before looking, or a change in between would be missed
-        let pause = match hand_over_all(&rebalance, &mut clean).await {
-            Ok(true) => SURVEY_EVERY,
+        changed.as_mut().enable(); // Register before scanning so that no change is missed.
+        let pause = match hand_off_all(&rebalance, &mut clean).await {
+            Ok(true) => SURVEY_INTERVAL,
             Ok(false) => PAUSE,
-            Err(_) => return, // the storage has failed, the node stops
+            Err(_) => return, // Storage failed; the node is stopping.
         };
         tokio::select! { biased;
             () = changed => {}
-            () = tokio::time::sleep(pause) => if pause == SURVEY_EVERY { clean.clear() },
+            () = tokio::time::sleep(pause) => if pause == SURVEY_INTERVAL { clean.clear() },
         }
     }
 }
 
-/// Goes once through all partitions in which there may be rows that this node does not keep. Whether nothing is left.
-async fn hand_over_all(rebalance: &Rebalance, clean: &mut Clean) -> Result<bool, StoreError> {
+/// Makes one pass over all partitions that may have orphaned rows. Returns true if none remain.
+async fn hand_off_all(
+    rebalance: &Rebalance,
+    clean: &mut CleanPartitions,
+) -> Result<bool, StoreError> {
     survey(&rebalance.replica, clean).await?;
-    let strays: Vec<Partition> = rebalance.replica.strays().counts.keys().copied().collect();
+    let orphans: Vec<Partition> = rebalance.replica.orphans().counts.keys().copied().collect();
     let mut complete = true;
-    for partition in strays {
+    for partition in orphans {
         let changed = rebalance.cluster.view().last_changed(partition);
-        if hand_over(rebalance, partition).await? {
-            rebalance.replica.strays().counts.remove(&partition);
+        if hand_off_partition(rebalance, partition).await? {
+            rebalance.replica.orphans().counts.remove(&partition);
             clean.insert(partition, changed);
         } else {
             complete = false;
@@ -78,16 +84,16 @@ async fn hand_over_all(rebalance: &Rebalance, clean: &mut Clean) -> Result<bool,
     Ok(complete)
 }
 
-/// Counts the rows that are not ours.
-async fn survey(replica: &LocalReplica, clean: &mut Clean) -> Result<(), StoreError> {
+/// Counts the orphaned rows in each partition.
+async fn survey(replica: &LocalReplica, clean: &mut CleanPartitions) -> Result<(), StoreError> {
     let view = replica.cluster.view();
     for (number, partition) in view.partitions().all().enumerate() {
-        if number % LOOK == LOOK - 1 {
+        if number % SURVEY_BATCH == SURVEY_BATCH - 1 {
             tokio::task::yield_now().await;
         }
-        if !may_have_strays(replica, partition) {
+        if !may_have_orphans(replica, partition) {
             clean.remove(&partition);
-            replica.strays().counts.remove(&partition);
+            replica.orphans().counts.remove(&partition);
             continue;
         }
         let changed = view.last_changed(partition);
@@ -97,116 +103,129 @@ async fn survey(replica: &LocalReplica, clean: &mut Clean) -> Result<(), StoreEr
         match count(replica, partition).await? {
             0 => {
                 clean.insert(partition, changed);
-                replica.strays().counts.remove(&partition);
+                replica.orphans().counts.remove(&partition);
             }
-            strays => {
+            orphans => {
                 clean.remove(&partition);
-                replica.strays().counts.insert(partition, strays);
+                replica.orphans().counts.insert(partition, orphans);
             }
         }
     }
-    replica.strays().surveyed = Some(view.epoch());
+    replica.orphans().surveyed = Some(view.epoch());
     Ok(())
 }
 
-/// Whether a partition may hold rows that are not ours: if we do not own it, or stand too far back for some bucket.
-fn may_have_strays(replica: &LocalReplica, partition: Partition) -> bool {
-    match replica.cluster.view().owners(partition).from_n(replica.cluster.id) {
+/// Returns true if this node does not own the partition, or is beyond the first N owners for some
+/// bucket.
+fn may_have_orphans(replica: &LocalReplica, partition: Partition) -> bool {
+    match replica.cluster.view().owners(partition).min_n(replica.cluster.id) {
         None => true,
         Some(from) => replica.buckets.any_with_copies(1..from),
     }
 }
 
-/// Whether a row is not ours to keep. What is left of a dropped bucket is nobody's, and goes by itself.
-fn is_stray(replica: &LocalReplica, partition: Partition, row: &Bytes) -> bool {
-    let bucket = of_row(row);
-    !replica.buckets.is_dropped(bucket) && !fence::keeps(replica, partition, bucket)
+/// Returns true if this node should not store the row. Rows of dropped buckets are purged
+/// separately.
+fn is_orphan(replica: &LocalReplica, partition: Partition, row: &Bytes) -> bool {
+    let bucket = bucket_of_row(row);
+    !replica.buckets.is_dropped(bucket) && !fence::stores_bucket(replica, partition, bucket)
 }
 
-/// Rows of a partition that are not ours, by what is said of them, and such keys in doubt.
+/// Counts a partition's orphaned rows from their digests, plus its orphaned quarantined keys.
 async fn count(replica: &LocalReplica, partition: Partition) -> Result<u64, StoreError> {
-    let doubted = replica.quarantine.keys_of(partition, &Bytes::new(), usize::MAX);
-    let mut count = doubted.iter().filter(|row| is_stray(replica, partition, row)).count() as u64;
+    let quarantined = replica.quarantine.keys_of(partition, &Bytes::new(), usize::MAX);
+    let mut count =
+        quarantined.iter().filter(|row| is_orphan(replica, partition, row)).count() as u64;
     let mut after = Bytes::new();
     loop {
-        let page = names(replica, partition, &after)?;
+        let page = scan_digests(replica, partition, &after)?;
         let Some((last, _)) = page.last() else { return Ok(count) };
         after = last.clone();
-        count += page.iter().filter(|(row, _)| is_stray(replica, partition, row)).count() as u64;
+        count += page.iter().filter(|(row, _)| is_orphan(replica, partition, row)).count() as u64;
         tokio::task::yield_now().await;
     }
 }
 
-/// The next rows of a partition, and the digests of what lies in them.
-fn names(
+/// Returns the next page of a partition's row keys with their digests.
+fn scan_digests(
     replica: &LocalReplica,
     partition: Partition,
     after: &Bytes,
 ) -> Result<Vec<(Bytes, [u8; 16])>, StoreError> {
     let after = (!after.is_empty()).then_some(&after[..]);
     let prefix = partition.0.to_be_bytes();
-    let page = replica.disk.scan_queued(Space::Digests, &prefix, after, PAGE)?;
+    let page = replica.disk.scan_queued(Keyspace::Digests, &prefix, after, PAGE)?;
     let mut bytes = 0;
     let fits = |(row, _): &(Bytes, Bytes)| {
         bytes += row.len();
         bytes <= PAGE_BYTES
     };
-    let digest = |(row, said): (Bytes, Bytes)| (row, Summary::read(&said).digest.0);
+    let digest =
+        |(row, digest_value): (Bytes, Bytes)| (row, RecordSummary::read(&digest_value).digest.0);
     Ok(page.into_iter().take_while(fits).map(digest).collect())
 }
 
-/// Hands over one partition. Whether nothing is left of it here, or it has become ours.
-async fn hand_over(rebalance: &Rebalance, partition: Partition) -> Result<bool, StoreError> {
-    if !may_have_strays(&rebalance.replica, partition) {
+/// Hands off one partition. Returns true if no orphaned rows remain or this node owns the partition
+/// again.
+async fn hand_off_partition(
+    rebalance: &Rebalance,
+    partition: Partition,
+) -> Result<bool, StoreError> {
+    if !may_have_orphans(&rebalance.replica, partition) {
         return Ok(true);
     }
-    forget_doubt(&rebalance.replica, partition).await?;
+    release_quarantined(&rebalance.replica, partition).await?;
     let mut complete = true;
     let mut after = Bytes::new();
     loop {
-        rebalance.hold(partition, Step::Clean).await;
-        if !may_have_strays(&rebalance.replica, partition) {
+        rebalance.hold(partition, MoveStep::Clean).await;
+        if !may_have_orphans(&rebalance.replica, partition) {
             return Ok(true);
         }
-        let began = rebalance.clock.now();
-        let page = names(&rebalance.replica, partition, &after)?;
+        let started_at = rebalance.clock.now();
+        let page = scan_digests(&rebalance.replica, partition, &after)?;
         let Some((last, _)) = page.last() else { break };
         after = last.clone();
         let mut by_copies: BTreeMap<u8, Vec<(Bytes, [u8; 16])>> = BTreeMap::new();
         for (row, digest) in page {
-            if is_stray(&rebalance.replica, partition, &row) {
-                if is_strong(&rebalance.replica, of_row(&row)) {
-                    forget(&rebalance.replica, partition, &row, &digest)?; // who took our place has it
+            if is_orphan(&rebalance.replica, partition, &row) {
+                if is_strong(&rebalance.replica, bucket_of_row(&row)) {
+                    // The successor already has it.
+                    delete_orphan(&rebalance.replica, partition, &row, &digest)?;
                     continue;
                 }
-                let copies = rebalance.replica.buckets.copies(of_row(&row));
+                let copies = rebalance.replica.buckets.copies(bucket_of_row(&row));
                 by_copies.entry(copies).or_default().push((row, digest));
             }
         }
         for (copies, page) in by_copies {
-            complete &= hand_over_page(rebalance, partition, copies, page).await?;
+            complete &= hand_off_page(rebalance, partition, copies, page).await?;
         }
-        super::rest(rebalance, rebalance.clock.now() - began).await;
+        super::throttle(rebalance, rebalance.clock.now() - started_at).await;
     }
-    rebalance.replica.disk.settled().done().await?;
+    rebalance.replica.disk.synced().done().await?;
     Ok(complete)
 }
 
-/// Keys of which a former owner is in doubt are the owners' business.
-async fn forget_doubt(replica: &LocalReplica, partition: Partition) -> Result<(), StoreError> {
+/// Releases orphaned keys from quarantine. Repairing them is up to the current owners.
+async fn release_quarantined(
+    replica: &LocalReplica,
+    partition: Partition,
+) -> Result<(), StoreError> {
     if replica.quarantine.keys_of(partition, &Bytes::new(), 1).is_empty() {
         return Ok(());
     }
     for (row, damage) in replica.quarantine.keys() {
-        if rows::partition_of_data(&row) == Some(partition) && is_stray(replica, partition, &row) {
+        if rows::partition_of_data(&row) == Some(partition) && is_orphan(replica, partition, &row) {
             replica.quarantine.release(&row, damage).await?;
         }
     }
     Ok(())
 }
 
-/// Hands over some rows, of buckets with so many copies. Whether an owner has them all.
-async fn hand_over_page(
+/// Hands off rows of buckets with replication factor `copies`. Returns true if an owner has them
+/// all.
+async fn hand_off_page(
     rebalance: &Rebalance,
     partition: Partition,
     copies: u8,
@@ -214,36 +233,39 @@ async fn hand_over_page(
 ) -> Result<bool, StoreError> {
     if mutation::is_on(Mutation::DeleteEarly) {
         for (row, digest) in &page {
-            forget(&rebalance.replica, partition, row, digest)?;
+            delete_orphan(&rebalance.replica, partition, row, digest)?;
         }
         return Ok(true);
     }
-    let Some(owner) = whom(rebalance, partition, copies) else { return Ok(false) };
+    let Some(owner) = handoff_target(rebalance, partition, copies) else { return Ok(false) };
     let rows = page.iter().map(|(row, digest)| (&row[..], *digest));
-    let asked = Request::Covered(Covered::of(partition.0, rows));
-    let envelope = rebalance.cluster.envelope(rebalance.clock.now() + CALL_LIMIT, 0);
-    let Some(Reply::Covering(held)) = ask(&rebalance.cluster, owner, envelope, asked).await else {
+    let request = Request::Covered(CoverageRequest::new(partition.0, rows));
+    let envelope = rebalance.cluster.envelope(rebalance.clock.now() + CALL_TIMEOUT, 0);
+    let Some(Reply::Covering(held)) =
+        call_owner(&rebalance.cluster, owner, envelope, request).await
+    else {
         return Ok(false);
     };
-    if held.which.len() != page.len() {
+    if held.flags.len() != page.len() {
         return Ok(false);
     }
     let mut missing = Vec::new();
-    for ((row, digest), held) in page.into_iter().zip(held.which) {
+    for ((row, digest), held) in page.into_iter().zip(held.flags) {
         match held {
-            1 => forget(&rebalance.replica, partition, &row, &digest)?,
+            1 => delete_orphan(&rebalance.replica, partition, &row, &digest)?,
             _ => missing.push((row, digest)),
         }
     }
     let sent: Vec<Result<bool, StoreError>> = stream::iter(missing)
         .map(|(row, digest)| send(rebalance, partition, owner, row, digest))
-        .buffered(SENT_AT_ONCE)
+        .buffered(CONCURRENT_SENDS_MAX)
         .collect()
         .await;
     sent.into_iter().try_fold(true, |all, one| Ok(all & one?))
 }
 
-/// Sends a row that the owner does not hold like this, and forgets it when the owner has it fsynced. Whether it has.
+/// Sends a row to an owner that lacks it, and deletes it once the owner has fsynced it. Returns
+/// true on success.
 async fn send(
     rebalance: &Rebalance,
     partition: Partition,
@@ -251,47 +273,53 @@ async fn send(
     row: Bytes,
     digest: [u8; 16],
 ) -> Result<bool, StoreError> {
-    let Some(record) = Own::of(&row, rebalance.replica.disk.get(Space::Data, &row)?).record()
+    let Some(record) =
+        LocalCopy::decode(&row, rebalance.replica.disk.get(Keyspace::Data, &row)?).record()
     else {
-        forget(&rebalance.replica, partition, &row, &digest)?; // nothing in it can be brought to anybody
+        // The row has no readable data to hand off.
+        delete_orphan(&rebalance.replica, partition, &row, &digest)?;
         return Ok(true);
     };
     let Some((bucket, key)) = rows::bucket_and_key(&row) else { return Ok(false) };
-    let replicate = Replicate::durably(key, record.bytes);
-    let deadline = rebalance.clock.now() + CALL_LIMIT;
+    let replicate = ReplicateRequest::durable(key, record.bytes);
+    let deadline = rebalance.clock.now() + CALL_TIMEOUT;
     let envelope = rebalance.cluster.envelope_for(deadline, 0, bucket);
-    let answer = ask(&rebalance.cluster, owner, envelope, Request::Replicate(replicate)).await;
-    let is_kept = matches!(answer, Some(Reply::Replicated(done)) if done.durable);
-    // an acknowledgement of somebody who is no owner by now is worth nothing
-    if is_kept && fence::keeps_as(&rebalance.replica, owner, partition, bucket) {
-        forget(&rebalance.replica, partition, &row, &digest)?;
+    let response =
+        call_owner(&rebalance.cluster, owner, envelope, Request::Replicate(replicate)).await;
+    let is_durable = matches!(response, Some(Reply::Replicated(done)) if done.durable);
+    // An acknowledgement does not count if the node is no longer an owner.
+    if is_durable && fence::node_stores_bucket(&rebalance.replica, owner, partition, bucket) {
+        delete_orphan(&rebalance.replica, partition, &row, &digest)?;
         return Ok(true);
     }
     Ok(false)
 }
 
-/// Forgets a row that is with an owner, if it is still what was handed over, and not ours to keep.
-fn forget(
+/// Deletes a handed-off row if it is unchanged and still orphaned.
+fn delete_orphan(
     replica: &LocalReplica,
     partition: Partition,
     row: &Bytes,
     digest: &[u8; 16],
 ) -> Result<(), StoreError> {
-    let said = replica.trees.summary(row)?;
-    if !is_stray(replica, partition, row) || said.is_none_or(|said| said.digest.0 != *digest) {
-        return Ok(()); // whatever it is by now goes its own way
+    let summary = replica.trees.summary(row)?;
+    if !is_orphan(replica, partition, row)
+        || summary.is_none_or(|summary| summary.digest.0 != *digest)
+    {
+        return Ok(()); // The row has changed or is no longer orphaned.
     }
-    let gone = |space| Write { space, row: row.clone(), value: None };
-    let writes = vec![gone(Space::Data), gone(Space::Digests)];
-    drop(replica.disk.write(writes, Ack::Written));
-    if let Some(strays) = replica.strays().counts.get_mut(&partition) {
-        *strays = strays.saturating_sub(1).max(1); // 0 when all has been gone through
+    let delete = |space| RowWrite { space, row: row.clone(), value: None };
+    let writes = vec![delete(Keyspace::Data), delete(Keyspace::Digests)];
+    drop(replica.disk.write(writes, AckLevel::Written));
+    if let Some(orphans) = replica.orphans().counts.get_mut(&partition) {
+        *orphans = orphans.saturating_sub(1).max(1); // The count is cleared only after the full pass.
     }
     Ok(())
 }
 
-/// The owner that is asked: who took our seat if that is known, else the next best.
-fn whom(rebalance: &Rebalance, partition: Partition, copies: u8) -> Option<NodeId> {
+/// Returns the owner to hand off to: this node's successor if known, otherwise the best reachable
+/// owner.
+fn handoff_target(rebalance: &Rebalance, partition: Partition, copies: u8) -> Option<NodeId> {
     let view = rebalance.cluster.view();
     let successor = rebalance.state.lock().successors.get(&partition).copied();
     let owners = view.owners(partition).first(copies).all();
@@ -305,19 +333,19 @@ fn whom(rebalance: &Rebalance, partition: Partition, copies: u8) -> Option<NodeI
     up.first().copied()
 }
 
-async fn ask(
+async fn call_owner(
     cluster: &Cluster,
     owner: NodeId,
     envelope: atoll_wire::Envelope,
     request: Request,
 ) -> Option<Reply> {
-    let call = cluster.transport.call(owner, Lane::Bulk, envelope, request);
-    let result = tokio::time::timeout(CALL_LIMIT, call).await.ok()?;
-    cluster.failure_detector.learn(owner, &result);
+    let call = cluster.transport.call(owner, Channel::Bulk, envelope, request);
+    let result = tokio::time::timeout(CALL_TIMEOUT, call).await.ok()?;
+    cluster.failure_detector.record_result(owner, &result);
     let (epoch, reply) = result.ok()?;
-    cluster.heard_epoch(owner, epoch);
+    cluster.on_peer_epoch(owner, epoch);
     if let Reply::Failed(failure) = &reply {
-        tracing::debug!(%owner, %failure, "a row could not be handed over");
+        tracing::debug!(%owner, %failure, "cannot hand off a row");
     }
     Some(reply)
 }

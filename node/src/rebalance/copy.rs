@@ -1,8 +1,10 @@
-//! Bootstrap: a joining owner copies each partition in which it takes a seat, from whoever held the seat.
+//! Bootstrap: a joining owner copies each partition from the previous owner of its replica slot.
 //!
-//! A copy asks for what the source knows to be damaged, then for the parts in which the trees differ, page by page, and takes its floors. When
-//! all of it is here, fsynced, the session is done. A source that is away, behind or in doubt is asked again later; the
-//! copy goes on where it was. A copy whose session is over, or that shall come from others by now, is dropped.
+//! A copy first requests the source's list of corrupt rows, then fetches the token ranges in which
+//! the Merkle trees differ, page by page, and finally adopts the source's GC watermarks. The
+//! session is done when everything is fsynced locally. If the source is down, behind or recovering,
+//! the copy retries later and resumes where it stopped. A copy is cancelled when its session ends
+//! or its sources change.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,8 +13,8 @@ use std::{
 };
 
 use atoll_ring::{NodeId, Partition};
-use atoll_transport::Boxed;
-use atoll_wire::{Copy, DumpedRow, Lane, Reply, Request};
+use atoll_transport::BoxFuture;
+use atoll_wire::{Channel, CopyRequest, DumpedRow, Reply, Request};
 use bytes::Bytes;
 use futures_util::{
     future::{AbortHandle, abortable},
@@ -21,71 +23,71 @@ use futures_util::{
 
 use super::{
     Rebalance,
-    differ::{Tokens, differing},
-    job::Job,
-    join::{Refused, join},
+    diff::{TokenInterval, differing},
+    job::CopyJob,
+    join::{JoinPageError, join},
 };
 use crate::{
     cluster::Cluster,
-    collection::catch_up::{self, Compare},
+    gc::catch_up::{self, CompareMode},
     mutation::{self, Mutation},
     replica::{
         LocalReplica,
-        buckets::{gossip, of_row},
+        buckets::{bucket_of_row, gossip},
         strong::moves,
     },
     storage::rows,
-    testing::faulty_store::Step,
+    testing::faulty_store::MoveStep,
 };
 
-/// Parts of one partition that are copied at the same time.
-const PARTS_AT_ONCE: usize = 4;
+/// Maximum number of token ranges of one partition that are copied concurrently.
+const CONCURRENT_RANGES_MAX: usize = 4;
 
-/// Bytes that are joined in one go, unless a single row has more: nobody else runs meanwhile.
+/// Bytes joined without yielding, unless a single row is larger. Joining blocks all other tasks.
 const SLICE_BYTES: usize = 128 << 10;
 
-/// How long a source may take to answer.
-const CALL_LIMIT: Duration = Duration::from_secs(8);
+/// Timeout for a source's response.
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long to wait until a source is asked again, the first time and at most.
+/// The initial and maximum delay before retrying a source.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// How long to wait for the own disk when its queue is full.
+/// Delay while the local commit queue is full.
 const DISK_PAUSE: Duration = Duration::from_millis(10);
 
-/// What stands in the way of a copy.
-pub(super) enum Stop {
-    /// It is not wanted any more.
-    Over,
-    /// It waits for this node: the source, or ourselves.
-    Later(NodeId),
+/// The reason that a copy cannot proceed.
+pub(super) enum CopyInterruption {
+    /// The copy is no longer needed.
+    Cancelled,
+    /// The copy must wait for the given node, which is the source or this node.
+    WaitFor(NodeId),
 }
 
-/// What is still to be copied from one source.
+/// The data that remains to be copied from one source.
 #[derive(Default)]
-struct Open {
-    /// None: nobody has looked yet.
-    parts: Option<Vec<Part>>,
-    /// The tokens of rows that were damaged at the source.
+struct RemainingCopy {
+    /// The ranges to copy, or `None` before the trees have been compared.
+    parts: Option<Vec<RangeCopy>>,
+    /// The tokens of rows that were corrupt at the source.
     damaged: BTreeSet<u64>,
 }
 
-/// Some tokens, and how far they are copied.
-struct Part {
-    tokens: Tokens,
+/// A token range and the progress of copying it.
+struct RangeCopy {
+    tokens: TokenInterval,
     after: Bytes,
     ended: bool,
     damaged: Vec<u64>,
 }
 
-impl Part {
-    fn of(tokens: Tokens) -> Part {
-        Part { tokens, after: Bytes::new(), ended: false, damaged: Vec::new() }
+impl RangeCopy {
+    fn new(tokens: TokenInterval) -> RangeCopy {
+        RangeCopy { tokens, after: Bytes::new(), ended: false, damaged: Vec::new() }
     }
 
-    /// Tokens that are not copied yet.
-    fn left(&self) -> u128 {
+    /// Returns the number of tokens not yet copied.
+    fn remaining_tokens(&self) -> u128 {
         match rows::token_of_data(&self.after) {
             _ if self.ended => 0,
             Some(token) => u128::from(self.tokens.1.saturating_sub(token.0)),
@@ -94,28 +96,31 @@ impl Part {
     }
 }
 
-/// Copies whatever the node has to copy, as the views come. For ever.
-pub(crate) async fn watch(rebalance: Arc<Rebalance>) {
-    let mut copies: BTreeMap<Partition, (Job, AbortHandle)> = BTreeMap::new();
-    let mut running: FuturesUnordered<Boxed<()>> = FuturesUnordered::new();
+/// Starts and cancels copies as the view changes. Never returns.
+pub(crate) async fn copy_loop(rebalance: Arc<Rebalance>) {
+    let mut copies: BTreeMap<Partition, (CopyJob, AbortHandle)> = BTreeMap::new();
+    let mut running: FuturesUnordered<BoxFuture<()>> = FuturesUnordered::new();
     loop {
         let changed = rebalance.cluster.catch_up.changed.notified();
         tokio::pin!(changed);
-        changed.as_mut().enable(); // before looking, or a change in between would be missed
+        changed.as_mut().enable(); // Register before reading the view so that no change is missed.
         let view = rebalance.cluster.view();
         rebalance.follow(&view, rebalance.cluster.id);
         let strong = moves::copies(&rebalance.replica);
         let jobs = view.moves().keys().filter_map(|partition| {
-            Some((*partition, Job::of(&view, rebalance.cluster.id, *partition, &strong)?))
+            Some((
+                *partition,
+                CopyJob::for_partition(&view, rebalance.cluster.id, *partition, &strong)?,
+            ))
         });
-        let mut wanted: BTreeMap<Partition, Job> = jobs.collect();
+        let mut wanted: BTreeMap<Partition, CopyJob> = jobs.collect();
         copies.retain(|partition, (job, handle)| {
-            let goes_on = wanted.get(partition) == Some(job);
-            match goes_on {
+            let should_continue = wanted.get(partition) == Some(job);
+            match should_continue {
                 true => drop(wanted.remove(partition)),
                 false => handle.abort(),
             }
-            goes_on
+            should_continue
         });
         for (partition, job) in wanted {
             let (work, handle) = abortable(copy(rebalance.clone(), job.clone()));
@@ -131,51 +136,52 @@ pub(crate) async fn watch(rebalance: Arc<Rebalance>) {
     }
 }
 
-/// One copy, from the first question to the fsync of the last row.
-async fn copy(rebalance: Arc<Rebalance>, job: Job) {
-    let Job { partition, session, .. } = job;
+/// Copies one partition and waits until it is fsynced.
+async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
+    let CopyJob { partition, session, .. } = job;
     if rebalance.has_copied(partition, session) {
         return;
     }
-    rebalance.hold(partition, Step::Copy).await;
-    let damaged_before = damaged_here(&rebalance.replica, partition);
-    let mut all: Vec<(NodeId, Open)> =
-        job.sources.iter().map(|source| (*source, Open::default())).collect();
+    rebalance.hold(partition, MoveStep::Copy).await;
+    let damaged_before = local_corrupt_rows(&rebalance.replica, partition);
+    let mut all: Vec<(NodeId, RemainingCopy)> =
+        job.sources.iter().map(|source| (*source, RemainingCopy::default())).collect();
     let mut known = damaged_before;
     loop {
-        for (source, open) in &mut all {
-            if !copy_all_of(&rebalance, &job, *source, open).await {
+        for (source, remaining) in &mut all {
+            if !copy_all_of(&rebalance, &job, *source, remaining).await {
                 return;
             }
         }
         while rebalance.replica.quarantine.has_range_in(partition) {
-            tokio::time::sleep(PAUSE_MAX).await; // the former owner is needed for the repair
+            tokio::time::sleep(PAUSE_MAX).await; // The former owner is needed for the repair.
         }
-        // what was copied and then found damaged here has to come again
+        // Rows found to be corrupt locally after they were copied must be copied again.
         let new: BTreeSet<(Bytes, u64)> =
-            damaged_here(&rebalance.replica, partition).difference(&known).cloned().collect();
+            local_corrupt_rows(&rebalance.replica, partition).difference(&known).cloned().collect();
         if new.is_empty() {
             break;
         }
         let tokens = new.iter().filter_map(|(row, _)| Some(rows::token_of_data(row)?.0));
         let tokens: BTreeSet<u64> = tokens.collect();
-        for (_, open) in &mut all {
-            open.parts = Some(tokens.iter().map(|token| Part::of((*token, *token))).collect());
+        for (_, remaining) in &mut all {
+            remaining.parts =
+                Some(tokens.iter().map(|token| RangeCopy::new((*token, *token))).collect());
         }
         known.extend(new);
     }
-    if rebalance.replica.disk.settled().done().await.is_err() {
-        return; // the storage has failed, the node stops
+    if rebalance.replica.disk.synced().done().await.is_err() {
+        return; // Storage failed; the node is stopping.
     }
-    rebalance.hold(partition, Step::Done).await;
+    rebalance.hold(partition, MoveStep::Done).await;
     if job.is_wanted(&rebalance.replica) {
-        tracing::info!(%partition, %session, "copied");
-        rebalance.copied(partition, session);
+        tracing::info!(%partition, %session, "partition copied");
+        rebalance.mark_copied(partition, session);
     }
 }
 
-/// The damaged records of a partition on this node, and which damage it was.
-fn damaged_here(replica: &LocalReplica, partition: Partition) -> BTreeSet<(Bytes, u64)> {
+/// Returns the partition's locally corrupt rows, each with the ID of the corruption event.
+fn local_corrupt_rows(replica: &LocalReplica, partition: Partition) -> BTreeSet<(Bytes, u64)> {
     if replica.quarantine.key_count() == 0 {
         return BTreeSet::new();
     }
@@ -183,95 +189,113 @@ fn damaged_here(replica: &LocalReplica, partition: Partition) -> BTreeSet<(Bytes
     replica.quarantine.keys().into_iter().filter(|(row, _)| is_of(row)).collect()
 }
 
-/// Copies what is open from one source, however long that takes. False if it is not wanted any more.
-async fn copy_all_of(rebalance: &Rebalance, job: &Job, source: NodeId, open: &mut Open) -> bool {
+/// Copies the remaining data from one source, retrying indefinitely. Returns false if the copy is
+/// cancelled.
+async fn copy_all_of(
+    rebalance: &Rebalance,
+    job: &CopyJob,
+    source: NodeId,
+    remaining: &mut RemainingCopy,
+) -> bool {
     let mut pause = PAUSE;
     loop {
-        let came_up = rebalance.cluster.failure_detector.came_up.notified();
+        let peer_up = rebalance.cluster.failure_detector.peer_up.notified();
         let outcome = {
-            let _place = rebalance.places.acquire().await.expect("it is never closed");
-            copy_from(rebalance, job, source, open).await
+            let _permit =
+                rebalance.partition_permits.acquire().await.expect("the semaphore is never closed");
+            copy_from(rebalance, job, source, remaining).await
         };
         let waits_for = match outcome {
             Ok(()) => None,
-            Err(Stop::Over) => return false,
-            Err(Stop::Later(whom)) => Some(whom),
+            Err(CopyInterruption::Cancelled) => return false,
+            Err(CopyInterruption::WaitFor(node)) => Some(node),
         };
-        rebalance.book(job.partition, job.session, |book| book.waits_for = waits_for);
+        rebalance
+            .update_progress(job.partition, job.session, |progress| progress.waits_for = waits_for);
         if waits_for.is_none() {
             return true;
         }
         tokio::select! { biased;
-            () = came_up => {}
+            () = peer_up => {}
             () = tokio::time::sleep(pause) => {}
         }
         pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
-/// Copies what is open from one source, as far as that is possible now.
+/// Makes one attempt to copy the remaining data from a source.
 async fn copy_from(
     rebalance: &Rebalance,
-    job: &Job,
+    job: &CopyJob,
     source: NodeId,
-    open: &mut Open,
-) -> Result<(), Stop> {
+    remaining: &mut RemainingCopy,
+) -> Result<(), CopyInterruption> {
     if rebalance.cluster.failure_detector.is_down(source) {
-        return Err(Stop::Later(source));
+        return Err(CopyInterruption::WaitFor(source));
     }
-    if open.parts.is_none() {
-        open.damaged = damaged_there(&rebalance.replica, job, source).await?;
-        let parts: Vec<Part> =
-            differing(&rebalance.replica, job, source).await?.into_iter().map(Part::of).collect();
-        let tokens: u128 = parts.iter().map(Part::left).sum();
-        rebalance.book(job.partition, job.session, |book| book.tokens.0 += tokens);
-        open.parts = Some(parts);
+    if remaining.parts.is_none() {
+        remaining.damaged = remote_corrupt_tokens(&rebalance.replica, job, source).await?;
+        let parts: Vec<RangeCopy> = differing(&rebalance.replica, job, source)
+            .await?
+            .into_iter()
+            .map(RangeCopy::new)
+            .collect();
+        let tokens: u128 = parts.iter().map(RangeCopy::remaining_tokens).sum();
+        rebalance
+            .update_progress(job.partition, job.session, |progress| progress.tokens.0 += tokens);
+        remaining.parts = Some(parts);
     }
-    let parts = open.parts.take().expect("they were looked for");
-    let copied: Vec<(Part, Result<(), Stop>)> = stream::iter(parts)
+    let parts = remaining.parts.take().expect("the ranges were computed above");
+    let copied: Vec<(RangeCopy, Result<(), CopyInterruption>)> = stream::iter(parts)
         .map(|part| copy_part(rebalance, job, source, part))
-        .buffer_unordered(PARTS_AT_ONCE)
+        .buffer_unordered(CONCURRENT_RANGES_MAX)
         .collect()
         .await;
-    let (mut parts, outcomes): (Vec<Part>, Vec<Result<(), Stop>>) = copied.into_iter().unzip();
-    open.damaged.extend(parts.iter_mut().flat_map(|part| std::mem::take(&mut part.damaged)));
+    let (mut parts, outcomes): (Vec<RangeCopy>, Vec<Result<(), CopyInterruption>>) =
+        copied.into_iter().unzip();
+    remaining.damaged.extend(parts.iter_mut().flat_map(|part| std::mem::take(&mut part.damaged)));
     parts.retain(|part| !part.ended);
-    open.parts = Some(parts);
-    outcomes.into_iter().collect::<Result<(), Stop>>()?;
-    if open.damaged.is_empty() {
-        return take_floors(rebalance, job, source).await;
+    remaining.parts = Some(parts);
+    outcomes.into_iter().collect::<Result<(), CopyInterruption>>()?;
+    if remaining.damaged.is_empty() {
+        return adopt_watermarks(rebalance, job, source).await;
     }
-    // once more, later: by then they may be mended
-    let damaged = std::mem::take(&mut open.damaged);
-    open.parts = Some(damaged.into_iter().map(|token| Part::of((token, token))).collect());
-    Err(Stop::Later(source))
+    // Retry the corrupt rows later, when they may have been repaired.
+    let damaged = std::mem::take(&mut remaining.damaged);
+    remaining.parts =
+        Some(damaged.into_iter().map(|token| RangeCopy::new((token, token))).collect());
+    Err(CopyInterruption::WaitFor(source))
 }
 
-/// Takes the source's floors, which stand for the tombstones that it has collected.
-async fn take_floors(rebalance: &Rebalance, job: &Job, source: NodeId) -> Result<(), Stop> {
-    if mutation::is_on(Mutation::CopyWithoutFloor) {
+/// Adopts the source's GC watermarks, which represent the tombstones that it has collected.
+async fn adopt_watermarks(
+    rebalance: &Rebalance,
+    job: &CopyJob,
+    source: NodeId,
+) -> Result<(), CopyInterruption> {
+    if mutation::is_on(Mutation::CopyWithoutWatermark) {
         return Ok(());
     }
     let partition = BTreeSet::from([job.partition]);
-    match catch_up::with(&rebalance.collection, source, &partition, Compare::IfBehind).await
+    match catch_up::with_peer(&rebalance.collector, source, &partition, CompareMode::IfBehind).await
         == partition
     {
         true => Ok(()),
-        false => Err(Stop::Later(source)),
+        false => Err(CopyInterruption::WaitFor(source)),
     }
 }
 
-/// The tokens of the rows of which the source knows that they were damaged. They may not be in its tree. That it answers
-/// at all says that its view has this move.
-async fn damaged_there(
+/// Returns the tokens of the rows that the source knows to be corrupt, which may be missing from
+/// its tree. A response also proves that the source's view contains this move.
+async fn remote_corrupt_tokens(
     replica: &LocalReplica,
-    job: &Job,
+    job: &CopyJob,
     source: NodeId,
-) -> Result<BTreeSet<u64>, Stop> {
+) -> Result<BTreeSet<u64>, CopyInterruption> {
     let mut damaged = BTreeSet::new();
     let mut after = Bytes::new();
     loop {
-        let (rows, more) = page(replica, job, source, (u64::MAX, 0), &after).await?;
+        let (rows, more) = fetch_page(replica, job, source, (u64::MAX, 0), &after).await?;
         damaged.extend(rows.iter().filter_map(|one| Some(rows::token_of_data(&one.row)?.0)));
         match rows.last() {
             Some(last) if more => after = last.row.clone(),
@@ -280,13 +304,13 @@ async fn damaged_there(
     }
 }
 
-/// Copies one part, from where it was left.
+/// Copies one token range, resuming where it stopped.
 async fn copy_part(
     rebalance: &Rebalance,
-    job: &Job,
+    job: &CopyJob,
     source: NodeId,
-    mut part: Part,
-) -> (Part, Result<(), Stop>) {
+    mut part: RangeCopy,
+) -> (RangeCopy, Result<(), CopyInterruption>) {
     while !part.ended {
         if let Err(stop) = copy_page(rebalance, job, source, &mut part).await {
             return (part, Err(stop));
@@ -295,30 +319,31 @@ async fn copy_part(
     (part, Ok(()))
 }
 
-/// Copies the next page of a part.
+/// Copies the next page of a token range.
 async fn copy_page(
     rebalance: &Rebalance,
-    job: &Job,
+    job: &CopyJob,
     source: NodeId,
-    part: &mut Part,
-) -> Result<(), Stop> {
-    let _turn = rebalance.page().await;
-    rebalance.hold(job.partition, Step::Page).await;
-    let (page, more) = page(&rebalance.replica, job, source, part.tokens, &part.after).await?;
+    part: &mut RangeCopy,
+) -> Result<(), CopyInterruption> {
+    let _permit = rebalance.acquire_page_permit().await;
+    rebalance.hold(job.partition, MoveStep::Page).await;
+    let (page, more) =
+        fetch_page(&rebalance.replica, job, source, part.tokens, &part.after).await?;
     join_page(rebalance, job, source, &page).await?;
-    let hurt = page.iter().filter(|one| one.in_doubt || one.state.is_none());
-    part.damaged.extend(hurt.filter_map(|one| Some(rows::token_of_data(&one.row)?.0)));
-    let left = part.left();
+    let unreliable = page.iter().filter(|one| one.unverified || one.state.is_none());
+    part.damaged.extend(unreliable.filter_map(|one| Some(rows::token_of_data(&one.row)?.0)));
+    let left = part.remaining_tokens();
     match page.last() {
         Some(last) if more => part.after = last.row.clone(),
         _ => part.ended = true,
     }
-    let copied = left.saturating_sub(part.left());
+    let copied = left.saturating_sub(part.remaining_tokens());
     let bytes: usize = page.iter().map(bytes_of).sum();
-    rebalance.book(job.partition, job.session, |book| {
-        book.keys += page.len() as u64;
-        book.bytes += bytes as u64;
-        book.tokens.1 += copied;
+    rebalance.update_progress(job.partition, job.session, |progress| {
+        progress.keys += page.len() as u64;
+        progress.bytes += bytes as u64;
+        progress.tokens.1 += copied;
     });
     Ok(())
 }
@@ -327,15 +352,15 @@ fn bytes_of(row: &DumpedRow) -> usize {
     row.row.len() + row.state.as_ref().map_or(0, Bytes::len)
 }
 
-/// Joins a page, slice by slice, and waits until the store has it: so the disk sets the pace.
+/// Joins a page in slices and waits until it is stored, so that the disk provides backpressure.
 async fn join_page(
     rebalance: &Rebalance,
-    job: &Job,
+    job: &CopyJob,
     source: NodeId,
     page: &[DumpedRow],
-) -> Result<(), Stop> {
-    if page.iter().any(|one| rebalance.replica.buckets.is_unheard_of(of_row(&one.row))) {
-        gossip::pull(&rebalance.replica, source, rebalance.clock.now() + CALL_LIMIT).await;
+) -> Result<(), CopyInterruption> {
+    if page.iter().any(|one| rebalance.replica.buckets.is_unknown(bucket_of_row(&one.row))) {
+        gossip::pull(&rebalance.replica, source, rebalance.clock.now() + CALL_TIMEOUT).await;
     }
     let mut ticket = None;
     let mut rest = page;
@@ -350,67 +375,70 @@ async fn join_page(
         };
         let (slice, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
         rest = later;
-        let began = rebalance.clock.now();
+        let started_at = rebalance.clock.now();
         ticket = Some(join(&rebalance.replica, job, slice).map_err(|refused| match refused {
-            Refused::Over => Stop::Over,
-            Refused::NotNow => Stop::Later(rebalance.cluster.id),
-            Refused::Nonsense => {
-                tracing::warn!(%source, partition = %job.partition, "sent rows that make no sense");
-                Stop::Later(source)
+            JoinPageError::Cancelled => CopyInterruption::Cancelled,
+            JoinPageError::RetryLater => CopyInterruption::WaitFor(rebalance.cluster.id),
+            JoinPageError::InvalidRows => {
+                tracing::warn!(%source, partition = %job.partition, "the source sent invalid rows");
+                CopyInterruption::WaitFor(source)
             }
         })?);
-        super::rest(rebalance, rebalance.clock.now() - began).await;
+        super::throttle(rebalance, rebalance.clock.now() - started_at).await;
     }
     match ticket {
-        Some(ticket) => ticket.done().await.map_err(|_| Stop::Later(rebalance.cluster.id)),
+        Some(ticket) => {
+            ticket.done().await.map_err(|_| CopyInterruption::WaitFor(rebalance.cluster.id))
+        }
         None => Ok(()),
     }
 }
 
-/// A page of rows, and whether there may be more.
-async fn page(
+/// Fetches a page of rows. Also returns whether more may follow.
+async fn fetch_page(
     replica: &LocalReplica,
-    job: &Job,
+    job: &CopyJob,
     source: NodeId,
-    tokens: Tokens,
+    tokens: TokenInterval,
     after: &Bytes,
-) -> Result<(Vec<DumpedRow>, bool), Stop> {
+) -> Result<(Vec<DumpedRow>, bool), CopyInterruption> {
     if !job.is_wanted(replica) {
-        return Err(Stop::Over);
+        return Err(CopyInterruption::Cancelled);
     }
     let (partition, session) = (job.partition.0, job.session.0);
-    let asked = Copy { partition, session, tokens, after: after.clone() };
-    let Reply::Copied(page) = ask(&replica.cluster, source, Request::Copy(asked)).await? else {
-        return Err(Stop::Later(source));
+    let request = CopyRequest { partition, session, tokens, after: after.clone() };
+    let Reply::Copied(page) = call_source(&replica.cluster, source, Request::Copy(request)).await?
+    else {
+        return Err(CopyInterruption::WaitFor(source));
     };
-    let rows = page.read().ok_or(Stop::Later(source))?;
-    let goes_on = rows.last().is_some_and(|last| last.row > *after);
-    match goes_on || !page.more {
+    let rows = page.decode_rows().ok_or(CopyInterruption::WaitFor(source))?;
+    let should_continue = rows.last().is_some_and(|last| last.row > *after);
+    match should_continue || !page.more {
         true => Ok((rows, page.more)),
-        false => Err(Stop::Later(source)),
+        false => Err(CopyInterruption::WaitFor(source)),
     }
 }
 
-/// Asks a source something.
-pub(super) async fn ask(
+/// Sends a request to a source.
+pub(super) async fn call_source(
     cluster: &Cluster,
     source: NodeId,
     request: Request,
-) -> Result<Reply, Stop> {
-    let envelope = cluster.envelope(cluster.clock.now() + CALL_LIMIT, 0);
-    let call = cluster.transport.call(source, Lane::Bulk, envelope, request);
-    let Ok(result) = tokio::time::timeout(CALL_LIMIT, call).await else {
-        return Err(Stop::Later(source));
+) -> Result<Reply, CopyInterruption> {
+    let envelope = cluster.envelope(cluster.clock.now() + CALL_TIMEOUT, 0);
+    let call = cluster.transport.call(source, Channel::Bulk, envelope, request);
+    let Ok(result) = tokio::time::timeout(CALL_TIMEOUT, call).await else {
+        return Err(CopyInterruption::WaitFor(source));
     };
-    cluster.failure_detector.learn(source, &result);
+    cluster.failure_detector.record_result(source, &result);
     match result {
         Ok((epoch, reply)) => {
-            cluster.heard_epoch(source, epoch);
+            cluster.on_peer_epoch(source, epoch);
             if let Reply::Failed(failure) = &reply {
-                tracing::debug!(%source, %failure, "a copy has to wait");
+                tracing::debug!(%source, %failure, "the source rejected a copy request; will retry");
             }
             Ok(reply)
         }
-        Err(_) => Err(Stop::Later(source)),
+        Err(_) => Err(CopyInterruption::WaitFor(source)),
     }
 }

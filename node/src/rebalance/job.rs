@@ -1,32 +1,34 @@
-//! What a node has to copy, as a view says it. Pure.
+//! Derives from a view which data a node must copy. Does no I/O.
 
-use atoll_ring::{Epoch, MemberState, NodeId, Owners, Partition, View, copies};
+use atoll_ring::{Epoch, MemberState, NodeId, Partition, PartitionOwners, View, copies};
 
 use crate::{
     mutation::{self, Mutation},
     replica::{LocalReplica, strong::moves},
 };
 
-/// A copy that a node has to make.
+/// A partition copy that a node must perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Job {
+pub(super) struct CopyJob {
     pub(super) partition: Partition,
     /// The epoch in which the partition became joint.
     pub(super) session: Epoch,
-    /// From whom: the owner whose seat is taken, or goes. If that one is dead, or nobody held the seat, every other old owner
-    /// that is not dead: each may alone have what was acknowledged with few copies.
+    /// The nodes to copy from: normally the owner whose replica slot is taken over or removed. If
+    /// that owner is dead or the slot is new, these are all other live old owners, since any of
+    /// them may have the only copy of a write with a low quorum.
     pub(super) sources: Vec<NodeId>,
 }
 
-impl Job {
-    /// What a node has to copy of a partition; none if it needs nothing of others. There are strong keys with these numbers of copies.
-    pub(super) fn of(
+impl CopyJob {
+    /// Returns the copy that `node` must perform for a partition, if any. `strong` lists the
+    /// replication factors of the strong buckets.
+    pub(super) fn for_partition(
         view: &View,
         node: NodeId,
         partition: Partition,
         strong: &[u8],
-    ) -> Option<Job> {
-        let Owners::Joint { old, .. } = view.owners(partition) else { return None };
+    ) -> Option<CopyJob> {
+        let PartitionOwners::Joint { old, .. } = view.owners(partition) else { return None };
         let needed = needed(view, partition).into_iter().filter(|(_, to)| *to == node);
         let needed: Vec<Option<NodeId>> = needed.map(|(from, _)| from).collect();
         if needed.is_empty() {
@@ -36,31 +38,38 @@ impl Job {
             view.member(*owner).is_none_or(|member| member.state == MemberState::Dead)
         };
         let needs_all = needed.iter().any(|from| from.as_ref().is_none_or(is_dead));
-        let of_strong: Vec<NodeId> =
+        let strong_sources: Vec<NodeId> =
             strong.iter().flat_map(|n| moves::sources(view, node, partition, *n)).collect();
         let is_source = |owner: &NodeId| {
             let is_needed =
-                needs_all || needed.contains(&Some(*owner)) || of_strong.contains(owner);
+                needs_all || needed.contains(&Some(*owner)) || strong_sources.contains(owner);
             *owner != node && !is_dead(owner) && is_needed
         };
         let sources = old.iter().copied().filter(is_source).collect();
-        Some(Job { partition, session: view.last_changed(partition), sources })
+        Some(CopyJob { partition, session: view.last_changed(partition), sources })
     }
 
-    /// Whether the node's present view wants this very copy.
+    /// Returns true if the current view still requires exactly this copy.
     pub(super) fn is_wanted(&self, replica: &LocalReplica) -> bool {
         let view = replica.cluster.view();
         view.last_changed(self.partition) == self.session
-            && Job::of(&view, replica.cluster.id, self.partition, &moves::copies(replica)).as_ref()
+            && CopyJob::for_partition(
+                &view,
+                replica.cluster.id,
+                self.partition,
+                &moves::copies(replica),
+            )
+            .as_ref()
                 == Some(self)
     }
 }
 
-/// What has to be copied before a partition's move is over: whose rows, and who needs them. None = those of every old owner.
+/// Returns the (source, destination) copies that a partition's move requires. A source of `None`
+/// means every old owner.
 pub(crate) fn needed(view: &View, partition: Partition) -> Vec<(Option<NodeId>, NodeId)> {
-    let Owners::Joint { old, new } = view.owners(partition) else { return Vec::new() };
+    let PartitionOwners::Joint { old, new } = view.owners(partition) else { return Vec::new() };
     let mut needed = copies(old, new);
-    if mutation::is_on(Mutation::EnterEmpty) {
+    if mutation::is_on(Mutation::CountBeforeCopy) {
         needed.retain(|(from, to)| from.is_some() && !old.contains(to));
     }
     needed
@@ -70,90 +79,100 @@ pub(crate) fn needed(view: &View, partition: Partition) -> Vec<(Option<NodeId>, 
 mod tests {
     use std::collections::BTreeMap;
 
-    use atoll_ring::{ClusterId, Command, Entry, Member, Partitions, Wish};
+    use atoll_ring::{
+        ClusterId, Member, MembershipCommand, MembershipEntry, Partitions, TopologyChange,
+    };
 
     use super::*;
 
     const P: Partition = Partition(0);
 
-    fn apply(view: &View, command: Command) -> View {
+    fn apply(view: &View, command: MembershipCommand) -> View {
         let epoch = Epoch(view.epoch().0 + 1);
-        view.apply(&Entry { epoch, at_ms: 0, command }).expect("it fits")
+        view.apply(&MembershipEntry { epoch, at_ms: 0, command }).expect("the command is valid")
     }
 
-    /// A partition on its way from the first owners to these, given as places: 0 to 2 are the old owners, 3 and 4 others.
+    /// Returns a view in which a partition is moving to `target`. Indices 0 to 2 are the old
+    /// owners; 3 and 4 are other nodes.
     fn joint(target: [usize; 3]) -> (View, Vec<NodeId>) {
         let member = |id: u32| Member {
             id: NodeId(id),
             incarnation: 0,
-            address: ([127, 0, 0, 1], u16::try_from(id).expect("small")).into(),
+            address: ([127, 0, 0, 1], u16::try_from(id).expect("member ID fits in a port number"))
+                .into(),
             zone: "z".into(),
             weight: 1,
             state: MemberState::Active,
         };
         let partitions = Partitions::new(1).expect("a power of two");
         let members = (1..=5).map(member).collect();
-        let (view, _) = View::create(ClusterId([7; 16]), partitions, 3, members).expect("good");
-        let mut places = view.owners(P).all();
+        let (view, _) =
+            View::create(ClusterId([7; 16]), partitions, 3, members).expect("valid view");
+        let mut nodes = view.owners(P).all();
         let others = view.members().iter().map(|member| member.id);
-        places.extend(others.filter(|id| !view.owners(P).contains(*id)).collect::<Vec<_>>());
-        let moves = BTreeMap::from([(P, target.map(|place| places[place]).to_vec())]);
-        let view =
-            apply(&view, Command::Change { base: view.epoch(), wish: Wish::Rebalance, moves });
-        (apply(&view, Command::Begin { partitions: vec![P] }), places)
+        nodes.extend(others.filter(|id| !view.owners(P).contains(*id)).collect::<Vec<_>>());
+        let moves = BTreeMap::from([(P, target.map(|index| nodes[index]).to_vec())]);
+        let view = apply(
+            &view,
+            MembershipCommand::Change {
+                base: view.epoch(),
+                change: TopologyChange::Rebalance,
+                moves,
+            },
+        );
+        (apply(&view, MembershipCommand::Begin { partitions: vec![P] }), nodes)
     }
 
     fn sources(view: &View, node: NodeId) -> Option<Vec<NodeId>> {
-        Job::of(view, node, P, &[]).map(|job| job.sources)
+        CopyJob::for_partition(view, node, P, &[]).map(|job| job.sources)
     }
 
-    /// Who takes a seat copies from the one who held it, also when the two only change places; nobody else copies.
+    /// This also holds when two owners swap slots. No other node copies.
     #[test]
-    fn each_seat_is_copied_from_its_holder() {
+    fn new_slot_owner_copies_from_the_previous_slot_owner() {
         let (view, at) = joint([3, 1, 2]);
         assert_eq!(sources(&view, at[3]), Some(vec![at[0]]));
-        assert!([0, 1, 2, 4].iter().all(|place| sources(&view, at[*place]).is_none()));
+        assert!([0, 1, 2, 4].iter().all(|index| sources(&view, at[*index]).is_none()));
         let (view, at) = joint([1, 0, 2]);
         assert_eq!(sources(&view, at[0]), Some(vec![at[1]]));
         assert_eq!(sources(&view, at[1]), Some(vec![at[0]]));
         assert_eq!(sources(&view, at[2]), None);
     }
 
-    /// Seats that come are copied from all, and what lies in those that go goes to the owners that stay. Five owners, then
-    /// three, then five: who was the fourth and comes back copies too.
+    /// Added slots are copied from all owners, and the data of removed slots goes to the remaining
+    /// owners. With 5, then 3, then 5 owners, the returning fourth owner copies again.
     #[test]
-    fn seats_that_come_and_go_are_copied() {
+    fn added_and_removed_slots_are_copied() {
         let (view, at) = joint([3, 1, 2]);
-        let view = apply(&view, Command::Cancel);
-        let begin = |view: &View, places: &[usize]| {
-            let target: Vec<NodeId> = places.iter().map(|place| at[*place]).collect();
-            let replicas = u8::try_from(places.len()).expect("few");
-            let (base, wish) = (view.epoch(), Wish::Replicas { replicas });
+        let view = apply(&view, MembershipCommand::Cancel);
+        let begin = |view: &View, nodes: &[usize]| {
+            let target: Vec<NodeId> = nodes.iter().map(|index| at[*index]).collect();
+            let replicas = u8::try_from(nodes.len()).expect("the count fits in u8");
+            let (base, change) = (view.epoch(), TopologyChange::Replicas { replicas });
             let moves = BTreeMap::from([(P, target)]);
-            let view = apply(view, Command::Change { base, wish, moves });
-            apply(&view, Command::Begin { partitions: vec![P] })
+            let view = apply(view, MembershipCommand::Change { base, change, moves });
+            apply(&view, MembershipCommand::Begin { partitions: vec![P] })
         };
         let finish = |view: &View| {
-            apply(view, Command::Finish { partitions: vec![(P, view.last_changed(P))] })
+            apply(view, MembershipCommand::Finish { partitions: vec![(P, view.last_changed(P))] })
         };
         let more = begin(&view, &[0, 1, 2, 3, 4]);
         assert_eq!(sources(&more, at[3]), Some(at[..3].to_vec()));
         assert_eq!(sources(&more, at[0]), None);
         let fewer = begin(&finish(&more), &[0, 1, 2]);
-        let by_place = [0, 1, 2, 3, 4].map(|place| sources(&fewer, at[place]));
-        assert_eq!(by_place, [Some(vec![at[3]]), Some(vec![at[4]]), None, None, None]);
+        let by_index = [0, 1, 2, 3, 4].map(|index| sources(&fewer, at[index]));
+        assert_eq!(by_index, [Some(vec![at[3]]), Some(vec![at[4]]), None, None, None]);
         let again = begin(&finish(&fewer), &[0, 1, 2, 3, 4]);
         assert_eq!(sources(&again, at[3]), Some(at[..3].to_vec()));
     }
 
-    /// In the place of a dead leaver stand all old owners that live.
     #[test]
-    fn the_dead_are_replaced_by_all_others() {
+    fn dead_source_is_replaced_by_all_live_old_owners() {
         let (view, at) = joint([3, 1, 2]);
         let moves = view.wanted().clone();
-        let dead = Command::Change {
+        let dead = MembershipCommand::Change {
             base: view.epoch(),
-            wish: Wish::RemoveDead { node: at[0] },
+            change: TopologyChange::RemoveDead { node: at[0] },
             moves: moves.clone(),
         };
         let view = apply(&view, dead);

@@ -1,79 +1,81 @@
-//! A page is joined into the own copy: all its rows in one batch.
+//! Joins a copied page into the local replica, writing all its rows in one batch.
 
-use atoll_antientropy::{Kind, Replica};
+use atoll_antientropy::{Kind, WatermarkedState};
 use atoll_ring::Token;
-use atoll_wire::{Ack, DumpedRow, limits::KEY_BYTES_MAX};
+use atoll_wire::{AckLevel, DumpedRow, limits::KEY_BYTES_MAX};
 use bytes::Bytes;
 
-use super::job::Job;
+use super::job::CopyJob;
 use crate::{
     cluster::Cluster,
     replica::{
         self, LocalReplica,
-        buckets::of_row,
+        buckets::bucket_of_row,
         fence,
-        floors::KeyFloor,
-        strong::{Kept, moves, owner},
+        strong::{StrongState, moves, owner},
+        watermarks::KeyWatermark,
     },
-    storage::{Space, Write, commit::Ticket, record::Record, rows},
+    storage::{Keyspace, RowWrite, commit::CommitTicket, record::StoredRecord, rows},
 };
 
-/// Why rows were not joined.
-pub(super) enum Refused {
-    /// The copy is not wanted any more.
-    Over,
-    /// There is no room, the storage failed, or a floor is awaited.
-    NotNow,
-    /// These are no rows of this partition, or no states.
-    Nonsense,
+/// The reason that rows were not joined.
+pub(super) enum JoinPageError {
+    /// The copy is no longer needed.
+    Cancelled,
+    /// The disk is full, storage failed, or a GC watermark is awaited.
+    RetryLater,
+    /// The rows do not belong to this partition or contain invalid states.
+    InvalidRows,
 }
 
-/// Joins some rows of a page. From the look at the view to the queued batch nobody else runs: what arrives late, of a
-/// session that is over, changes nothing. The ticket is good when reads of the store see them.
+/// Joins rows of a page. No other task runs between the view check and queuing the batch, so a late
+/// page from a finished session has no effect. The ticket completes when the rows are visible to
+/// store reads.
 pub(super) fn join(
     replica: &LocalReplica,
-    job: &Job,
+    job: &CopyJob,
     page: &[DumpedRow],
-) -> Result<Ticket, Refused> {
+) -> Result<CommitTicket, JoinPageError> {
     if !job.is_wanted(replica) {
-        return Err(Refused::Over);
+        return Err(JoinPageError::Cancelled);
     }
-    replica.takes_writes().map_err(|_| Refused::NotNow)?;
+    replica.check_writable().map_err(|_| JoinPageError::RetryLater)?;
     let states = page.iter().filter_map(|one| Some((&one.row, one.state.as_ref()?)));
     let mut incoming = Vec::with_capacity(page.len());
     for (row, state) in states {
-        let bucket = of_row(row);
+        let bucket = bucket_of_row(row);
         if replica.buckets.is_dropped(bucket) {
-            continue; // the source has not heard
+            continue; // The source does not know of the drop yet.
         }
-        if !is_of(&replica.cluster, job, row)
+        if !belongs_to_job(&replica.cluster, job, row)
             || incoming.last().is_some_and(|(last, _)| *last >= row)
         {
-            return Err(Refused::Nonsense);
+            return Err(JoinPageError::InvalidRows);
         }
-        if !fence::keeps(replica, job.partition, bucket) {
-            return Err(Refused::Nonsense);
+        if !fence::stores_bucket(replica, job.partition, bucket) {
+            return Err(JoinPageError::InvalidRows);
         }
-        incoming.push((row, replica.decoded(bucket, state).ok_or(Refused::Nonsense)?));
+        incoming
+            .push((row, replica.decode_state(bucket, state).ok_or(JoinPageError::InvalidRows)?));
     }
     let mut writes = Vec::with_capacity(2 * incoming.len());
-    let (view, mut is_whole) = (replica.cluster.view(), true);
+    let (view, mut is_complete) = (replica.cluster.view(), true);
     for (row, incoming) in incoming {
         if incoming.kind() == Kind::Strong {
-            let n = replica.buckets.copies(of_row(row));
+            let n = replica.buckets.copies(bucket_of_row(row));
             if !moves::sources(&view, replica.cluster.id, job.partition, n).is_empty() {
-                let copied = owner::copied(replica, row, Kept(incoming));
-                writes.extend(copied.map_err(|_| Refused::NotNow)?);
+                let copied = owner::store_moved_record(replica, row, StrongState(incoming));
+                writes.extend(copied.map_err(|_| JoinPageError::RetryLater)?);
             }
             continue;
         }
-        let incoming = Replica::from(incoming);
-        if !KeyFloor::of(replica, row).is_irrelevant_to(&incoming) {
-            is_whole &= replica::join(replica, row, incoming, Ack::Written).is_ok();
+        let incoming = WatermarkedState::from(incoming);
+        if !KeyWatermark::for_row(replica, row).is_irrelevant_to(&incoming) {
+            is_complete &= replica::join(replica, row, incoming, AckLevel::Written).is_ok();
             continue;
         }
         let incoming = incoming.state;
-        let own = replica::read(replica, row).map_err(|_| Refused::NotNow)?;
+        let own = replica::read(replica, row).map_err(|_| JoinPageError::RetryLater)?;
         let (note, before, state) = match own {
             None => (None, None, incoming),
             Some(record) => {
@@ -81,26 +83,32 @@ pub(super) fn join(
                     continue;
                 }
                 let before = record.summary();
-                let Record { note, state: mut own, .. } = record;
+                let StoredRecord { note, state: mut own, .. } = record;
                 own.join(incoming);
                 (note, Some(before), own)
             }
         };
-        let sealed = Record::of(row, note.as_ref(), &state);
+        let sealed = StoredRecord::build(row, note.as_ref(), &state);
         let after = sealed.summary;
-        let row = &Bytes::copy_from_slice(row); // a slice would keep the whole page in the engine's memory
+        // A slice would keep the entire page alive in the engine's memory.
+        let row = &Bytes::copy_from_slice(row);
         replica.trees.update(row, before, Some(after));
-        writes.push(Write { space: Space::Data, row: row.clone(), value: Some(sealed.value) });
+        writes.push(RowWrite {
+            space: Keyspace::Data,
+            row: row.clone(),
+            value: Some(sealed.value),
+        });
         writes.push(after.write(row));
     }
-    let written = replica.disk.write(writes, Ack::Written); // in any case: the trees have them
-    if is_whole { Ok(written) } else { Err(Refused::NotNow) }
+    // Write even if incomplete: the trees were already updated.
+    let written = replica.disk.write(writes, AckLevel::Written);
+    if is_complete { Ok(written) } else { Err(JoinPageError::RetryLater) }
 }
 
-/// Whether this is the name of a row of the job's partition.
-fn is_of(cluster: &Cluster, job: &Job, row: &Bytes) -> bool {
+/// Returns true if `row` is a valid row key in the job's partition.
+fn belongs_to_job(cluster: &Cluster, job: &CopyJob, row: &Bytes) -> bool {
     let Some((bucket, key)) = rows::bucket_and_key(row) else { return false };
-    let token = Token::of(&bucket.0, &key);
+    let token = Token::for_key(&bucket.0, &key);
     !key.is_empty()
         && key.len() <= KEY_BYTES_MAX
         && cluster.view().partition(token) == job.partition

@@ -1,85 +1,90 @@
-//! The rebalancer, which runs on the leader of the log: it begins moves, finishes those that are copied, lets go of members that
-//! own nothing any more, and keeps the voters as they should be.
+//! The rebalancer, which runs on the leader of the membership log. It starts moves, finishes those
+//! that are copied, retires members that no longer own anything, and maintains the voter set.
 //!
-//! Nothing is kept between two rounds: what is to be done follows from the view and from what the nodes say. A new leader
-//! goes on where the old one stopped, and two that believe to lead do the same things twice, of which the log takes one.
+//! It keeps no state between rounds: the next step follows from the view and the nodes' reports. A
+//! new leader continues where the old one stopped. If two nodes both act as leader, they propose
+//! the same commands and the log accepts only one.
 //!
 //! ```text
-//!   wanted ──Begin──▶ joint ──(every joining owner says: all copied)──Finish──▶ new
+//!   wanted ──Begin──▶ joint ──(every joining owner reports: copied)──Finish──▶ new
 //! ```
 //!
-//! A joining owner can only have copied from an owner that has this very move in its view, so its word is the barrier too
-//! (see `rebalance`). A partition whose leaving owner is down is passed over until that one is back or declared dead.
+//! A joining owner can copy only from an owner whose view contains the same move, so its report
+//! also serves as the barrier (see `rebalance`). A partition whose leaving owner is down is skipped
+//! until that owner returns or is declared dead.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_ring::{Command, Epoch, MemberState, MoveLimits, NodeId, Partition, next_moves, voters};
-use atoll_wire::{Lane, MovesQuery, MovesReport, Reply, Request};
+use atoll_ring::{
+    Epoch, MemberState, MembershipCommand, MoveLimits, NodeId, Partition, next_moves, voters,
+};
+use atoll_wire::{Channel, MovesQuery, MovesReport, Reply, Request};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::{
     cluster::Cluster,
-    membership::NotProposed,
+    membership::MembershipProposeError,
     rebalance::{self, Rebalance, job},
 };
 
-/// Pause between two rounds while something moves, the same while clients are served, and while nothing moves. A round makes
-/// up to two views, and every view is checked, stored, synced and followed by every node: many small ones cost clients more
-/// than the copying does.
+/// The interval between rounds: during moves, during moves under client load, and when idle. A
+/// round creates up to two views, and every node must validate, store, sync and apply each one.
+/// Many small views cost clients more than the copying does.
 const ROUND: Duration = Duration::from_millis(100);
 const ROUND_BUSY: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_millis(500);
 
-/// How long a node may take to say how its moves go.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// Timeout for a node's move report.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Partitions in which one node gives or takes a seat at a time. More finish sooner, and every request to them waits for
-/// one node more.
+/// Maximum number of concurrent moves per node. More finish sooner, but every request to a moving
+/// partition waits for one additional node.
 const LIMITS: MoveLimits = MoveLimits { per_node: 32 };
 
-/// Partitions that begin or end with one command. A command of so many is far below a kilobyte, so that whoever is one
-/// epoch behind catches up with one small message.
-const PER_COMMAND: usize = 64;
+/// Maximum number of partitions per `Begin` or `Finish` command. This keeps a command well below 1
+/// KB, so a node that is one epoch behind catches up with one small message.
+const PARTITIONS_PER_COMMAND: usize = 64;
 
-/// How long a voter is out of reach until another takes its place.
-const VOTER_AWAY: Duration = Duration::from_secs(30);
+/// Time after which an unreachable voter is replaced.
+const VOTER_REPLACEMENT_DELAY: Duration = Duration::from_secs(30);
 
-/// How long an exchange of voters that has failed is left alone, the first time and at most. Each attempt takes up to ten
-/// seconds in which nothing else is done.
-const EXCHANGE_PAUSE: Duration = Duration::from_secs(5);
-const EXCHANGE_PAUSE_MAX: Duration = Duration::from_secs(120);
+/// The initial and maximum delay before retrying a failed voter change. Each attempt blocks the
+/// rebalancer for up to ten seconds.
+const VOTER_RETRY_DELAY: Duration = Duration::from_secs(5);
+const VOTER_RETRY_DELAY_MAX: Duration = Duration::from_secs(120);
 
-/// Other voters that are wanted, and how often they could not be had.
+/// Exponential backoff for changing to a particular voter set.
 #[derive(Default)]
-struct Exchange {
+struct VoterChangeBackoff {
     wanted: Vec<NodeId>,
     failed: u32,
     not_before: Option<Instant>,
 }
 
-impl Exchange {
-    /// Whether these voters may be tried now. Others than before may at once.
+impl VoterChangeBackoff {
+    /// Returns true if this voter set may be tried now. A different set resets the backoff.
     fn may_try(&mut self, wanted: &[NodeId], now: Instant) -> bool {
         if self.wanted != wanted {
-            *self = Exchange { wanted: wanted.to_vec(), ..Exchange::default() };
+            *self = VoterChangeBackoff { wanted: wanted.to_vec(), ..VoterChangeBackoff::default() };
         }
         self.not_before.is_none_or(|at| now >= at)
     }
 
-    /// They could not be had. How long they are left alone.
-    fn failed(&mut self, now: Instant) -> Duration {
-        let pause = EXCHANGE_PAUSE.saturating_mul(1 << self.failed.min(16)).min(EXCHANGE_PAUSE_MAX);
+    /// Records a failed attempt and returns the delay before the next one.
+    fn record_failure(&mut self, now: Instant) -> Duration {
+        let pause =
+            VOTER_RETRY_DELAY.saturating_mul(1 << self.failed.min(16)).min(VOTER_RETRY_DELAY_MAX);
         self.failed += 1;
         self.not_before = Some(now + pause);
         pause
     }
 }
 
-/// Cares for the ring while this node leads. For ever.
-pub(crate) async fn watch(rebalance: Arc<Rebalance>) {
-    let mut away: BTreeMap<NodeId, Instant> = BTreeMap::new();
-    let mut exchange = Exchange::default();
+/// Runs rebalancer rounds while this node is the leader. Never returns.
+pub(crate) async fn leader_loop(rebalance: Arc<Rebalance>) {
+    let mut down_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
+    let mut backoff = VoterChangeBackoff::default();
     loop {
         let view = rebalance.cluster.view();
         let moves = !view.moves().is_empty() || !view.wanted().is_empty();
@@ -89,45 +94,48 @@ pub(crate) async fn watch(rebalance: Arc<Rebalance>) {
             (false, _) => IDLE,
         };
         tokio::time::sleep(pause).await;
-        note_absence(&rebalance.cluster, &mut away);
-        if !rebalance.log.standing().leads {
+        track_down_members(&rebalance.cluster, &mut down_since);
+        if !rebalance.log.status().is_leader {
             continue;
         }
         for step in [finish, begin, retire] {
             match step(rebalance.clone()).await {
-                Ok(()) | Err(NotProposed::Rejected(_)) => {} // somebody was faster; the next round sees it
-                Err(why) => tracing::debug!(%why, "the ring could not be changed"),
+                // The view changed concurrently; the next round sees it.
+                Ok(()) | Err(MembershipProposeError::Rejected(_)) => {}
+                Err(reason) => tracing::debug!(%reason, "cannot change the ring"),
             }
         }
         let now = rebalance.clock.now();
-        let is_fit = |member| away.get(&member).is_none_or(|since| now < *since + VOTER_AWAY);
+        let is_fit = |member| {
+            down_since.get(&member).is_none_or(|since| now < *since + VOTER_REPLACEMENT_DELAY)
+        };
         let wanted = voters(&rebalance.cluster.view(), is_fit);
         if wanted == rebalance.cluster.view().voters() {
-            exchange = Exchange::default();
-            rebalance.voters_wait(String::new());
-        } else if exchange.may_try(&wanted, now)
-            && let Err(why) = rebalance.log.set_voters(wanted.clone()).await
+            backoff = VoterChangeBackoff::default();
+            rebalance.set_voter_change_blocker(String::new());
+        } else if backoff.may_try(&wanted, now)
+            && let Err(reason) = rebalance.log.set_voters(wanted.clone()).await
         {
-            let pause = exchange.failed(rebalance.clock.now());
-            tracing::info!(%why, ?pause, "the voters could not be changed; tried again after a pause");
+            let pause = backoff.record_failure(rebalance.clock.now());
+            tracing::info!(%reason, ?pause, "cannot change the voters; will retry");
             let names = wanted.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
-            rebalance.voters_wait(format!(
-                "{names} shall vote and cannot be made to: {why}; tried every {} s",
+            rebalance.set_voter_change_blocker(format!(
+                "cannot change the voters to {names}: {reason}; retrying every {} s",
                 pause.as_secs()
             ));
         }
     }
 }
 
-/// Since when members have been out of reach.
-fn note_absence(cluster: &Cluster, away: &mut BTreeMap<NodeId, Instant>) {
+/// Updates the time since which each member has been unreachable.
+fn track_down_members(cluster: &Cluster, down_since: &mut BTreeMap<NodeId, Instant>) {
     let now = cluster.clock.now();
     let view = cluster.view();
-    away.retain(|member, _| view.member(*member).is_some());
+    down_since.retain(|member, _| view.member(*member).is_some());
     for member in view.members().iter().map(|member| member.id) {
         match is_up(cluster, member) {
-            true => drop(away.remove(&member)),
-            false => drop(away.entry(member).or_insert(now)),
+            true => drop(down_since.remove(&member)),
+            false => drop(down_since.entry(member).or_insert(now)),
         }
     }
 }
@@ -136,32 +144,38 @@ fn is_up(cluster: &Cluster, member: NodeId) -> bool {
     member == cluster.id || cluster.failure_detector.is_up(member)
 }
 
-async fn propose(rebalance: &Rebalance, command: Command) -> Result<(), NotProposed> {
+async fn propose(
+    rebalance: &Rebalance,
+    command: MembershipCommand,
+) -> Result<(), MembershipProposeError> {
     rebalance.log.propose(command).await?;
-    rebalance.cluster.failure_detector.tell_all(); // once; whoever does not hear it now hears it with the next message
+    // Best effort: peers that miss this learn the epoch from the next message.
+    rebalance.cluster.failure_detector.request_pings();
     Ok(())
 }
 
-type Step = std::pin::Pin<Box<dyn Future<Output = Result<(), NotProposed>> + Send>>;
+type RebalanceStep =
+    std::pin::Pin<Box<dyn Future<Output = Result<(), MembershipProposeError>> + Send>>;
 
-/// Begins what may begin.
-fn begin(rebalance: Arc<Rebalance>) -> Step {
+/// Starts the moves that are ready.
+fn begin(rebalance: Arc<Rebalance>) -> RebalanceStep {
     Box::pin(async move {
         let (partitions, skipped) = next_moves(&rebalance.cluster.view(), LIMITS, |member| {
             is_up(&rebalance.cluster, member)
         });
         if let Some((partition, missing)) = skipped.first() {
-            tracing::debug!(%partition, %missing, count = skipped.len(), "waits for a node");
+            tracing::debug!(%partition, %missing, count = skipped.len(), "moves are waiting for a node");
         }
-        for partitions in partitions.chunks(PER_COMMAND) {
-            propose(&rebalance, Command::Begin { partitions: partitions.to_vec() }).await?;
+        for partitions in partitions.chunks(PARTITIONS_PER_COMMAND) {
+            propose(&rebalance, MembershipCommand::Begin { partitions: partitions.to_vec() })
+                .await?;
         }
         Ok(())
     })
 }
 
-/// Finishes what every joining owner says it has copied.
-fn finish(rebalance: Arc<Rebalance>) -> Step {
+/// Finishes the moves that all joining owners report as copied.
+fn finish(rebalance: Arc<Rebalance>) -> RebalanceStep {
     Box::pin(async move {
         let view = rebalance.cluster.view();
         if view.moves().is_empty() {
@@ -173,14 +187,15 @@ fn finish(rebalance: Arc<Rebalance>) -> Step {
                 waiting.insert((joins, *partition), view.last_changed(*partition));
             }
         }
-        let mut asked: Vec<NodeId> = waiting.keys().map(|(joins, _)| *joins).collect();
-        asked.dedup();
-        let reports = join_all(asked.iter().map(|joins| ask(&rebalance, *joins))).await;
-        for (joins, report) in asked.into_iter().zip(reports) {
-            for one in report.as_ref().and_then(MovesReport::read).unwrap_or_default() {
-                let place = (joins, Partition(one.partition));
-                if one.done && one.joins && waiting.get(&place) == Some(&Epoch(one.session)) {
-                    waiting.remove(&place);
+        let mut joining_nodes: Vec<NodeId> = waiting.keys().map(|(joins, _)| *joins).collect();
+        joining_nodes.dedup();
+        let reports =
+            join_all(joining_nodes.iter().map(|joins| fetch_report(&rebalance, *joins))).await;
+        for (joins, report) in joining_nodes.into_iter().zip(reports) {
+            for one in report.as_ref().and_then(MovesReport::decode_moves).unwrap_or_default() {
+                let key = (joins, Partition(one.partition));
+                if one.done && one.is_joining && waiting.get(&key) == Some(&Epoch(one.session)) {
+                    waiting.remove(&key);
                 }
             }
         }
@@ -191,15 +206,16 @@ fn finish(rebalance: Arc<Rebalance>) -> Step {
             .filter(|partition| is_done(partition))
             .map(|partition| (*partition, view.last_changed(*partition)))
             .collect();
-        for done in done.chunks(PER_COMMAND) {
-            propose(&rebalance, Command::Finish { partitions: done.to_vec() }).await?;
+        for done in done.chunks(PARTITIONS_PER_COMMAND) {
+            propose(&rebalance, MembershipCommand::Finish { partitions: done.to_vec() }).await?;
         }
         Ok(())
     })
 }
 
-/// Lets go of members that own nothing any more. One that leaves in order first hands over everything it keeps for others.
-fn retire(rebalance: Arc<Rebalance>) -> Step {
+/// Retires members that no longer own anything. A member that leaves gracefully must first hand off
+/// its hints and orphaned rows.
+fn retire(rebalance: Arc<Rebalance>) -> RebalanceStep {
     Box::pin(async move {
         let view = rebalance.cluster.view();
         for member in view.members() {
@@ -211,37 +227,38 @@ fn retire(rebalance: Arc<Rebalance>) -> Step {
             let owns = |partition: &Partition| view.owners(*partition).contains(member.id);
             let is_owner = view.partitions().all().any(|partition| owns(&partition));
             if is_owner || !view.wanted().is_empty() || view.voters().contains(&member.id) {
-                continue; // who votes is exchanged first, by the choice of the voters
+                continue; // A voter must first be replaced by the voter selection.
             }
             let is_empty = is_dead
-                || ask(&rebalance, member.id)
+                || fetch_report(&rebalance, member.id)
                     .await
-                    .is_some_and(|report| report.strays == 0 && report.hints == 0);
+                    .is_some_and(|report| report.orphans == 0 && report.hints == 0);
             if is_empty {
-                propose(&rebalance, Command::Retire { node: member.id }).await?;
+                propose(&rebalance, MembershipCommand::Retire { node: member.id }).await?;
             }
         }
         Ok(())
     })
 }
 
-/// How a member's moves go, as it sees them: in a view at least as new as ours was when it was asked. Who answers with an
-/// older one does not know yet that it leaves, and may take what it is let go for not having.
-async fn ask(rebalance: &Rebalance, member: NodeId) -> Option<MovesReport> {
+/// Returns a member's move report, provided that its view is at least as new as this node's was
+/// when the request was sent. A member with an older view does not know that it is leaving and may
+/// still accept data after reporting none.
+async fn fetch_report(rebalance: &Rebalance, member: NodeId) -> Option<MovesReport> {
     if member == rebalance.cluster.id {
         return Some(rebalance::report(rebalance));
     }
     let newest = rebalance.cluster.view().epoch();
-    let envelope = rebalance.cluster.envelope(rebalance.clock.now() + ANSWER_LIMIT, 0);
+    let envelope = rebalance.cluster.envelope(rebalance.clock.now() + RESPONSE_TIMEOUT, 0);
     let call = rebalance.cluster.transport.call(
         member,
-        Lane::Control,
+        Channel::Control,
         envelope,
         Request::Moves(MovesQuery {}),
     );
-    match tokio::time::timeout(ANSWER_LIMIT, call).await {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
         Ok(Ok((epoch, reply))) => {
-            rebalance.cluster.heard_epoch(member, epoch);
+            rebalance.cluster.on_peer_epoch(member, epoch);
             let Reply::Moves(report) = reply else { return None };
             (epoch >= newest).then_some(report)
         }
@@ -253,17 +270,16 @@ async fn ask(rebalance: &Rebalance, member: NodeId) -> Option<MovesReport> {
 mod tests {
     use super::*;
 
-    /// The same voters are tried less and less often, others at once.
     #[tokio::test(start_paused = true)]
-    async fn voters_that_cannot_be_had_are_left_alone() {
-        let (mut exchange, begun) = (Exchange::default(), Instant::now());
-        let (these, those) = ([1, 2, 3].map(NodeId), [1, 2, 4].map(NodeId));
-        assert!(exchange.may_try(&these, begun));
-        let pauses: Vec<u64> = (0..7).map(|_| exchange.failed(begun).as_secs()).collect();
+    async fn failed_voter_change_backs_off_until_the_voter_set_changes() {
+        let (mut backoff, start) = (VoterChangeBackoff::default(), Instant::now());
+        let (first_voters, other_voters) = ([1, 2, 3].map(NodeId), [1, 2, 4].map(NodeId));
+        assert!(backoff.may_try(&first_voters, start));
+        let pauses: Vec<u64> = (0..7).map(|_| backoff.record_failure(start).as_secs()).collect();
         assert_eq!(pauses, [5, 10, 20, 40, 80, 120, 120]);
-        assert!(!exchange.may_try(&these, begun + Duration::from_secs(119)));
-        assert!(exchange.may_try(&these, begun + Duration::from_secs(120)));
-        assert!(exchange.may_try(&those, begun));
-        assert_eq!(exchange.failed(begun), EXCHANGE_PAUSE);
+        assert!(!backoff.may_try(&first_voters, start + Duration::from_secs(119)));
+        assert!(backoff.may_try(&first_voters, start + Duration::from_secs(120)));
+        assert!(backoff.may_try(&other_voters, start));
+        assert_eq!(backoff.record_failure(start), VOTER_RETRY_DELAY);
     }
 }

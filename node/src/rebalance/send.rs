@@ -1,128 +1,141 @@
-//! Streaming: the source's part of a bootstrap. Pages of its rows, as they will be when all that is queued is applied.
+//! Streaming: the source side of a bootstrap. Sends pages of rows, including writes that are still
+//! queued.
 //!
-//! An answer is a promise too: this node's view, fsynced, has the session that is asked about, so it refuses whatever was
-//! planned before. A row that is damaged here is sent as such, and the asker waits until it is mended.
+//! A response also guarantees that this node's fsynced view contains the requested session, so it
+//! rejects all requests planned earlier. A locally corrupt row is marked as such, and the receiver
+//! retries until it has been repaired.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use atoll_ring::{NodeId, Owners, Partition};
-use atoll_transport::{Answer, Caller};
+use atoll_ring::{NodeId, Partition, PartitionOwners};
+use atoll_transport::{Caller, HandlerReply};
 use atoll_wire::{
-    Copy, Dumped, DumpedRow, ErrorCode, Failure, Reply,
+    CopyRequest, DumpReply, DumpedRow, ErrorCode, Failure, Reply,
     limits::{DUMP_ROWS_MAX, KEY_BYTES_MAX},
 };
 use bytes::Bytes;
 
-use super::{Rebalance, job::Job};
+use super::{Rebalance, job::CopyJob};
 use crate::{
     mutation::{self, Mutation},
     replica::{
-        self, LocalReplica, Own,
-        buckets::of_row,
+        self, LocalCopy, LocalReplica,
+        buckets::bucket_of_row,
         fence,
         strong::{is_strong, moves},
     },
     request::failed,
-    storage::{Space, StoreError, guard::RowRange, rows},
+    storage::{Keyspace, StoreError, guard::RowRange, rows},
 };
 
-/// Bytes of a page, unless a single row has more; while clients are served, fewer, because a page is made in one go.
+/// Maximum page size, unless a single row is larger. Pages are smaller under client load, because
+/// building one blocks other tasks.
 const PAGE_BYTES: usize = 1 << 20;
 const PAGE_BYTES_BUSY: usize = 32 << 10;
 
-/// Rows read at once: the fewest, and the most when rows are small.
-const STEP: usize = 16;
-const STEP_MAX: usize = 128;
+/// The minimum number of rows per scan, and the maximum when rows are small.
+const SCAN_BATCH_ROWS: usize = 16;
+const SCAN_BATCH_ROWS_MAX: usize = 128;
 
-/// Answers a joining owner that asks for a page of rows.
-pub(crate) fn send_page(rebalance: &Arc<Rebalance>, caller: Caller, asked: &Copy) -> Answer {
+/// Handles a joining owner's request for a page of rows.
+pub(crate) fn send_page(
+    rebalance: &Arc<Rebalance>,
+    caller: Caller,
+    request: &CopyRequest,
+) -> HandlerReply {
     let Some(peer) = caller.node else {
-        let detail = "only a node copies, and it says who it is";
-        return Answer::Now(failed(Failure::refused(ErrorCode::NotPermitted, detail)));
+        let detail = "only a node that identifies itself can copy a partition";
+        return HandlerReply::Ready(failed(Failure::refused(ErrorCode::NotPermitted, detail)));
     };
-    if let Err(failure) = may_send(&rebalance.replica, peer, asked) {
-        return Answer::Now(failed(failure));
+    if let Err(failure) = may_send(&rebalance.replica, peer, request) {
+        return HandlerReply::Ready(failed(failure));
     }
-    let (rebalance, asked) = (rebalance.clone(), asked.clone());
-    Answer::Later(Box::pin(async move {
-        let _turn = rebalance.sends().await;
-        if let Err(failure) = may_send(&rebalance.replica, peer, &asked) {
-            return failed(failure); // while we waited
+    let (rebalance, request) = (rebalance.clone(), request.clone());
+    HandlerReply::Deferred(Box::pin(async move {
+        let _permit = rebalance.acquire_send_permit().await;
+        if let Err(failure) = may_send(&rebalance.replica, peer, &request) {
+            return failed(failure); // The state changed while waiting for the permit.
         }
-        let began = rebalance.clock.now();
-        let page = match gather(&rebalance, peer, &asked) {
+        let started_at = rebalance.clock.now();
+        let page = match build_page(&rebalance, peer, &request) {
             Ok(page) => page,
-            Err(error) => return failed(replica::stopping(&error)),
+            Err(error) => return failed(replica::storage_failure(&error)),
         };
-        if let Err(failure) = may_send(&rebalance.replica, peer, &asked) {
-            return failed(failure); // so much was damaged that the whole partition is in doubt
+        if let Err(failure) = may_send(&rebalance.replica, peer, &request) {
+            // The scan found so much corruption that the entire partition is unverified.
+            return failed(failure);
         }
-        let session = atoll_ring::Epoch(asked.session);
-        rebalance.book(Partition(asked.partition), session, |book| {
-            if !book.joins {
-                book.keys += page.rows.len() as u64;
-                book.bytes += page.bytes as u64;
+        let session = atoll_ring::Epoch(request.session);
+        rebalance.update_progress(Partition(request.partition), session, |progress| {
+            if !progress.joins {
+                progress.keys += page.rows.len() as u64;
+                progress.bytes += page.bytes as u64;
             }
         });
-        super::rest(&rebalance, rebalance.clock.now() - began).await;
-        Reply::Copied(Dumped::of(&page.rows, page.full))
+        super::throttle(&rebalance, rebalance.clock.now() - started_at).await;
+        Reply::Copied(DumpReply::new(&page.rows, page.full))
     }))
 }
 
-/// Whether this node is a source of this copy, now.
-fn may_send(replica: &LocalReplica, peer: NodeId, asked: &Copy) -> Result<(), Failure> {
-    let (view, partition) = (replica.cluster.view(), Partition(asked.partition));
+/// Checks that this node is currently a valid source for the copy.
+fn may_send(replica: &LocalReplica, peer: NodeId, request: &CopyRequest) -> Result<(), Failure> {
+    let (view, partition) = (replica.cluster.view(), Partition(request.partition));
     let malformed = |detail: String| Failure::refused(ErrorCode::Malformed, detail);
-    if !view.partitions().contains(partition) || asked.after.len() > 2 * KEY_BYTES_MAX {
-        return Err(malformed("there is no such partition, or row".into()));
+    if !view.partitions().contains(partition) || request.after.len() > 2 * KEY_BYTES_MAX {
+        return Err(malformed("copy request names an invalid partition or row".into()));
     }
     if mutation::is_on(Mutation::SkipBarrier) {
         return Ok(());
     }
     let session = view.last_changed(partition);
-    if !view.moves().contains_key(&partition) || session.0 != asked.session {
+    if !view.moves().contains_key(&partition) || session.0 != request.session {
         let detail = format!(
-            "partition {partition} last changed at {session} here, which is not the move of epoch {}",
-            asked.session
+            "partition {partition} last changed in epoch {session} on this node, which does \
+                 not match the move of epoch {}",
+            request.session
         );
         return Err(Failure::refused(ErrorCode::StaleView, detail));
     }
     let strong = moves::copies(replica);
-    if !Job::of(&view, peer, partition, &strong)
+    if !CopyJob::for_partition(&view, peer, partition, &strong)
         .is_some_and(|job| job.sources.contains(&replica.cluster.id))
     {
         return Err(malformed(format!("{peer} does not copy from {}", replica.cluster.id)));
     }
-    if has_too_little(replica, peer, partition, &strong) {
+    if is_barred_from_strong_copy(replica, peer, partition, &strong) {
         let detail = format!(
-            "{} has lost its memory, and has not heard from enough other owners what was agreed on about strong keys of partition \
-             {partition}; if they have lost theirs too, somebody has to decide: `atoll repair run {partition} --accept-loss`",
+            "{} is recovering from data loss and has not synchronized the strong keys of \
+                 partition {partition} with enough other owners; if they have lost data too, \
+                 accept the loss with `atoll repair run {partition} --accept-loss`",
             replica.cluster.id
         );
         let failure = Failure::refused(ErrorCode::Corrupt, detail);
         return Err(Failure { retry_after_ms: 1000, ..failure });
     }
     // Only a range that affects a bucket which the peer will store holds up the copy.
-    let (rows, copies) = (RowRange::of_partition(partition), view.owners(partition).from_n(peer));
-    if replica.doubt.covers_partition(partition)
+    let (rows, copies) = (RowRange::for_partition(partition), view.owners(partition).min_n(peer));
+    if replica.unverified.covers_partition(partition)
         || replica.quarantine.has_range(&rows, copies.unwrap_or(0))
         || replica.quarantine.has_unverified_digests(&rows)
     {
-        let detail =
-            format!("{} may have lost some of partition {partition} itself", replica.cluster.id);
+        let detail = format!(
+            "{} may have lost data of partition {partition} and cannot serve as a source yet",
+            replica.cluster.id
+        );
         let failure = Failure::refused(ErrorCode::Corrupt, detail);
         return Err(Failure { retry_after_ms: 1000, ..failure });
     }
     let (view, recovery) = (replica.cluster.view(), &replica.lifecycle.recovery);
-    if recovery.doubt(partition, view.owners(partition)) != atoll_wire::Doubt::No {
+    if recovery.status(partition, view.owners(partition)) != atoll_wire::RecoveryStatus::Verified {
         let failure = Failure::refused(ErrorCode::Corrupt, recovery.explain());
         return Err(Failure { retry_after_ms: 100, ..failure });
     }
     Ok(())
 }
 
-/// Whether this node shall say what was agreed on about strong keys, has lost its memory, and has heard too few others since.
-fn has_too_little(
+/// Returns true if this node is a source for strong keys but has lost data and not yet synchronized
+/// with enough other owners.
+fn is_barred_from_strong_copy(
     replica: &LocalReplica,
     peer: NodeId,
     partition: Partition,
@@ -130,38 +143,39 @@ fn has_too_little(
 ) -> bool {
     let (view, me) = (replica.cluster.view(), replica.cluster.id);
     let is_source = |n: &&u8| moves::sources(&view, peer, partition, **n).contains(&me);
-    let mut asked = strong.iter().filter(is_source);
-    asked.any(|n| {
-        // who joins has nothing to say yet
-        let (Owners::One(old) | Owners::Joint { old, .. }) = view.owners(partition).first(*n);
-        !replica.doubt.has_heard_enough(me, partition, Owners::One(old))
+    let mut relevant = strong.iter().filter(is_source);
+    relevant.any(|n| {
+        // Joining owners have no data yet and do not count.
+        let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) =
+            view.owners(partition).first(*n);
+        !replica.unverified.has_enough_confirmations(me, partition, PartitionOwners::One(old))
     })
 }
 
-/// What is gathered of a page.
-struct Page {
+/// A page under construction.
+struct CopyPage {
     rows: Vec<DumpedRow>,
     bytes: usize,
     bytes_max: usize,
-    /// The largest row so far.
+    /// The size of the largest row so far.
     largest: usize,
-    /// There may be more rows than found room.
+    /// True if the page is full and more rows may follow.
     full: bool,
 }
 
-impl Page {
-    /// Takes a row, if there is room for it.
+impl CopyPage {
+    /// Adds a row if it fits.
     fn add(
         &mut self,
         replica: &LocalReplica,
         row: Bytes,
         value: Option<Bytes>,
     ) -> Result<(), StoreError> {
-        let state = match Own::of(&row, value.clone()) {
-            Own::Known(record) => Some(record.bytes),
-            Own::Missing => None,
-            Own::Corrupt => {
-                replica::set_aside(replica, &row, value.unwrap_or_default())?;
+        let state = match LocalCopy::decode(&row, value.clone()) {
+            LocalCopy::Present(record) => Some(record.bytes),
+            LocalCopy::Missing => None,
+            LocalCopy::Corrupt => {
+                replica::quarantine_record(replica, &row, value.unwrap_or_default())?;
                 None
             }
         };
@@ -173,76 +187,82 @@ impl Page {
         }
         self.bytes += bytes;
         self.largest = self.largest.max(bytes);
-        let in_doubt = replica.quarantine.covers(&row);
-        self.rows.push(DumpedRow { row, key: Bytes::new(), hint_for: None, in_doubt, state });
+        let unverified = replica.quarantine.covers(&row);
+        self.rows.push(DumpedRow { row, key: Bytes::new(), hint_for: None, unverified, state });
         Ok(())
     }
 
-    /// Rows to be read next.
-    fn step(&self) -> usize {
+    /// Returns the number of rows to read in the next scan.
+    fn batch_rows(&self) -> usize {
         match self.largest {
-            0 => STEP,
-            largest => ((self.bytes_max - self.bytes) / largest + 1).clamp(STEP, STEP_MAX),
+            0 => SCAN_BATCH_ROWS,
+            largest => ((self.bytes_max - self.bytes) / largest + 1)
+                .clamp(SCAN_BATCH_ROWS, SCAN_BATCH_ROWS_MAX),
         }
     }
 }
 
-/// The next rows of what is asked for, damaged ones included. Nobody else runs meanwhile.
-fn gather(rebalance: &Rebalance, peer: NodeId, asked: &Copy) -> Result<Page, StoreError> {
-    let partition = Partition(asked.partition);
-    let (first, last) = asked.tokens;
+/// Builds the next page of the requested range, including corrupt rows. Blocks all other tasks.
+fn build_page(
+    rebalance: &Rebalance,
+    peer: NodeId,
+    request: &CopyRequest,
+) -> Result<CopyPage, StoreError> {
+    let partition = Partition(request.partition);
+    let (first, last) = request.tokens;
     let bytes_max = if super::is_busy(rebalance) { PAGE_BYTES_BUSY } else { PAGE_BYTES };
-    let mut page = Page { rows: Vec::new(), bytes: 0, bytes_max, largest: 0, full: false };
-    // of a bucket that is dropped, or kept by fewer owners than stand before the asker, nothing is copied
+    let mut page = CopyPage { rows: Vec::new(), bytes: 0, bytes_max, largest: 0, full: false };
+    // Skip dropped buckets, and buckets whose replication factor does not include the peer.
     let view = rebalance.cluster.view();
     let is_wanted = |row: &Bytes| {
-        let bucket = of_row(row);
+        let bucket = bucket_of_row(row);
         let is_source = || {
             let n = rebalance.replica.buckets.copies(bucket);
             moves::sources(&view, peer, partition, n).contains(&rebalance.cluster.id)
         };
         !rebalance.replica.buckets.is_dropped(bucket)
-            && fence::keeps_as(&rebalance.replica, peer, partition, bucket)
+            && fence::node_stores_bucket(&rebalance.replica, peer, partition, bucket)
             && (!is_strong(&rebalance.replica, bucket) || is_source())
     };
-    let from = rebalance.cluster.view().owners(partition).from_n(peer).unwrap_or(u8::MAX);
+    let from = rebalance.cluster.view().owners(partition).min_n(peer).unwrap_or(u8::MAX);
     if !rebalance.replica.buckets.any_with_copies(from..u8::MAX) {
-        return Ok(page); // who takes a seat that is new is asked for nothing in most clusters
+        return Ok(page); // In most clusters, no bucket uses a newly added slot.
     }
-    let mut after = match asked.after.is_empty() {
+    let mut after = match request.after.is_empty() {
         true => rows::data_begin(partition, first.min(last)),
-        false => asked.after.clone(),
+        false => request.after.clone(),
     };
     if first > last {
-        let in_doubt =
-            rebalance.replica.quarantine.keys_of(partition, &asked.after, DUMP_ROWS_MAX + 1);
-        for row in in_doubt.into_iter().filter(is_wanted) {
-            let value = rebalance.replica.disk.get(Space::Data, &row)?;
+        let unverified =
+            rebalance.replica.quarantine.keys_of(partition, &request.after, DUMP_ROWS_MAX + 1);
+        for row in unverified.into_iter().filter(is_wanted) {
+            let value = rebalance.replica.disk.get(Keyspace::Data, &row)?;
             page.add(&rebalance.replica, row, value)?;
         }
         return Ok(page);
     }
     let prefix = partition.0.to_be_bytes();
     while !page.full {
-        let step = page.step();
-        let found = rebalance.replica.disk.scan_queued(Space::Data, &prefix, Some(&after), step)?;
-        let said =
-            rebalance.replica.disk.scan_queued(Space::Digests, &prefix, Some(&after), step)?;
+        let step = page.batch_rows();
+        let found =
+            rebalance.replica.disk.scan_queued(Keyspace::Data, &prefix, Some(&after), step)?;
+        let digests =
+            rebalance.replica.disk.scan_queued(Keyspace::Digests, &prefix, Some(&after), step)?;
         let last_of = |rows: &[(Bytes, Bytes)]| rows.last().map(|(row, _)| row.clone());
-        // behind the last row of a page that is full there may be others
-        let ends = [&found, &said].into_iter().filter(|rows| rows.len() == step);
-        let reach = ends.filter_map(|rows| last_of(rows)).min();
-        let in_reach = |row: &Bytes| reach.as_ref().is_none_or(|reach| row <= reach);
-        // of what something is said and that is not there was lost
-        for (row, _) in said.iter().filter(|(row, _)| in_reach(row)) {
+        // More rows may follow the last row of a full scan.
+        let ends = [&found, &digests].into_iter().filter(|rows| rows.len() == step);
+        let batch_end = ends.filter_map(|rows| last_of(rows)).min();
+        let in_batch = |row: &Bytes| batch_end.as_ref().is_none_or(|batch_end| row <= batch_end);
+        // A digest without a record means that the record was lost.
+        for (row, _) in digests.iter().filter(|(row, _)| in_batch(row)) {
             if found.binary_search_by(|(record, _)| record.cmp(row)).is_err() {
-                replica::set_aside(&rebalance.replica, row, Bytes::new())?;
+                replica::quarantine_record(&rebalance.replica, row, Bytes::new())?;
             }
         }
-        let in_doubt = rebalance.replica.quarantine.keys_of(partition, &after, DUMP_ROWS_MAX + 1);
+        let unverified = rebalance.replica.quarantine.keys_of(partition, &after, DUMP_ROWS_MAX + 1);
         let mut all: BTreeMap<Bytes, Option<Bytes>> =
-            in_doubt.into_iter().filter(in_reach).map(|row| (row, None)).collect();
-        let found = found.into_iter().filter(|(row, _)| in_reach(row));
+            unverified.into_iter().filter(in_batch).map(|row| (row, None)).collect();
+        let found = found.into_iter().filter(|(row, _)| in_batch(row));
         all.extend(found.map(|(row, value)| (row, Some(value))));
         for (row, value) in all {
             if rows::token_of_data(&row).is_none_or(|token| token.0 > last) {
@@ -252,8 +272,8 @@ fn gather(rebalance: &Rebalance, peer: NodeId, asked: &Copy) -> Result<Page, Sto
                 page.add(&rebalance.replica, row, value)?;
             }
         }
-        match reach {
-            Some(reach) => after = reach,
+        match batch_end {
+            Some(batch_end) => after = batch_end,
             None => break,
         }
     }

@@ -1,32 +1,39 @@
-//! Raw states of one partition, as they lie on this node's disk: for operators, and for whoever judges a history.
+//! Dumps the raw states of one partition as stored on this node, for operators and history
+//! checkers.
 //!
-//! Nothing is joined, asked for or repaired here. A page holds what fits into some bytes and may be asked for again with
-//! other values in it: rows that are only queued for the disk are not shown. A record that was set aside as damaged, and
-//! has no successor yet, is shown as damaged.
+//! Nothing is joined, fetched or repaired. Pages are limited by size, and a repeated request may
+//! return different values. Rows that are only queued for disk are omitted. A quarantined record
+//! that has not been replaced yet is shown as corrupt.
 
 use std::collections::BTreeMap;
 
 use atoll_ring::{NodeId, Partition};
-use atoll_wire::{Dump, Dumped, DumpedRow, ErrorCode, Failure, Reply, limits::DUMP_ROWS_MAX};
+use atoll_wire::{
+    DumpReply, DumpRequest, DumpedRow, ErrorCode, Failure, Reply, limits::DUMP_ROWS_MAX,
+};
 use bytes::Bytes;
 
 use crate::{
     replica::{self, LocalReplica},
     request::failed,
-    storage::{Space, StoreError, guard::RowRange, record::Record, rows},
+    storage::{Keyspace, StoreError, guard::RowRange, record::StoredRecord, rows},
 };
 
-/// Bytes of a page, unless a single row has more.
+/// Maximum page size, unless a single row is larger.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// Rows read at once. Few, because each may hold as many bytes as a key may have.
-const STEP: usize = 16;
+/// Rows read per scan. Small, because each row may be as large as the per-key limit.
+const SCAN_BATCH_ROWS: usize = 16;
 
-/// Answers a dump.
-pub(crate) fn dump(replica: &LocalReplica, dump: &Dump) -> Reply {
+/// Handles a dump request.
+pub(crate) fn dump(replica: &LocalReplica, dump: &DumpRequest) -> Reply {
     let partitions = replica.cluster.view().partitions().count();
     if u32::from(dump.partition) >= partitions {
-        let detail = format!("partition {}: there are 0 to {}", dump.partition, partitions - 1);
+        let detail = format!(
+            "partition {} does not exist; valid partitions are 0 to {}",
+            dump.partition,
+            partitions - 1
+        );
         return failed(Failure::refused(ErrorCode::Malformed, detail));
     }
     let partition = Partition(dump.partition);
@@ -35,24 +42,24 @@ pub(crate) fn dump(replica: &LocalReplica, dump: &Dump) -> Reply {
         true => hints(replica, partition, &dump.after),
     };
     match page {
-        Ok(page) => Reply::Dumped(Dumped::of(&page.rows, page.full)),
-        Err(error) => failed(replica::stopping(&error)),
+        Ok(page) => Reply::Dumped(DumpReply::new(&page.rows, page.full)),
+        Err(error) => failed(replica::storage_failure(&error)),
     }
 }
 
-/// What is gathered of a page.
+/// A page under construction.
 #[derive(Default)]
-struct Page {
+struct DumpPage {
     rows: Vec<DumpedRow>,
     bytes: usize,
-    /// A row has found no room.
+    /// True if a row did not fit.
     full: bool,
 }
 
-impl Page {
-    /// Takes a row, if there is room for it.
+impl DumpPage {
+    /// Adds a row if it fits.
     fn add(&mut self, replica: &LocalReplica, data_row: Bytes, row: Bytes, value: Option<&Bytes>) {
-        let record = value.and_then(|value| Record::decode(&row, value).ok());
+        let record = value.and_then(|value| StoredRecord::decode(&row, value).ok());
         let state = record.map(|record| record.bytes);
         let bytes = 2 * row.len() + state.as_ref().map_or(0, Bytes::len);
         let none_fits = self.bytes + bytes > PAGE_BYTES || self.rows.len() == DUMP_ROWS_MAX;
@@ -67,25 +74,28 @@ impl Page {
                 .then(|| rows::target_of_hint(&row))
                 .flatten()
                 .map(|at| at.0),
-            in_doubt: replica.doubt.covers(&data_row) || replica.quarantine.covers(&data_row),
+            unverified: replica.unverified.covers(&data_row)
+                || replica.quarantine.covers(&data_row),
             row,
             state,
         });
     }
 }
 
-/// The own records, and those set aside that have no successor.
+/// Returns a page of local records, including quarantined keys that have not been replaced.
 fn records(
     replica: &LocalReplica,
     partition: Partition,
     after: &Bytes,
-) -> Result<Page, StoreError> {
-    let (prefix, whole) = (partition.0.to_be_bytes(), RowRange::of_partition(partition));
-    let mut page = Page::default();
+) -> Result<DumpPage, StoreError> {
+    let (prefix, partition_range) = (partition.0.to_be_bytes(), RowRange::for_partition(partition));
+    let mut page = DumpPage::default();
     let mut after = after.clone();
     while !page.full {
-        let found = replica.disk.scan(Space::Data, &prefix, behind(&after), STEP)?;
-        let last = found.last().map(|(row, _)| row.clone()).filter(|_| found.len() == STEP);
+        let found =
+            replica.disk.scan(Keyspace::Data, &prefix, scan_cursor(&after), SCAN_BATCH_ROWS)?;
+        let last =
+            found.last().map(|(row, _)| row.clone()).filter(|_| found.len() == SCAN_BATCH_ROWS);
         let mut both: BTreeMap<Bytes, Option<Bytes>> = replica
             .quarantine
             .keys_of(partition, &after, DUMP_ROWS_MAX + 1)
@@ -93,12 +103,14 @@ fn records(
             .filter(|row| last.as_ref().is_none_or(|last| row <= last))
             .map(|row| (row, None))
             .collect();
-        // A quarantined range appears as a damaged row at its end.
-        let rest =
-            RowRange { after: after.clone(), last: last.clone().unwrap_or(whole.last.clone()) };
-        let ranges = replica.quarantine.overlapping(&whole).into_iter();
+        // A quarantined range appears as a corrupt row at its end.
+        let rest = RowRange {
+            after: after.clone(),
+            last: last.clone().unwrap_or(partition_range.last.clone()),
+        };
+        let ranges = replica.quarantine.overlapping(&partition_range).into_iter();
         let ranges = ranges.filter(|range| range.loss.copies().is_some());
-        let ends = ranges.map(|range| range.rows.last.min(whole.last.clone()));
+        let ends = ranges.map(|range| range.rows.last.min(partition_range.last.clone()));
         both.extend(ends.filter(|end| rest.contains(end)).map(|end| (end, None)));
         both.extend(found.into_iter().map(|(row, value)| (row, Some(value))));
         for (row, value) in both {
@@ -112,9 +124,13 @@ fn records(
     Ok(page)
 }
 
-/// What is kept for the members, one after the other.
-fn hints(replica: &LocalReplica, partition: Partition, after: &Bytes) -> Result<Page, StoreError> {
-    let mut page = Page::default();
+/// Returns a page of hints, ordered by target member.
+fn hints(
+    replica: &LocalReplica,
+    partition: Partition,
+    after: &Bytes,
+) -> Result<DumpPage, StoreError> {
+    let mut page = DumpPage::default();
     let mut after = after.clone();
     let mut members: Vec<NodeId> =
         replica.cluster.view().members().iter().map(|member| member.id).collect();
@@ -122,13 +138,18 @@ fn hints(replica: &LocalReplica, partition: Partition, after: &Bytes) -> Result<
     for member in members {
         let prefix = rows::hint(member, &partition.0.to_be_bytes());
         if !after.is_empty() && after[..] > prefix[..] && !after.starts_with(&prefix) {
-            continue; // of an earlier page
+            continue; // Covered by an earlier page.
         }
         if !after.starts_with(&prefix) {
             after = Bytes::new();
         }
         while !page.full {
-            let found = replica.disk.scan(Space::Hints, &prefix, behind(&after), STEP)?;
+            let found = replica.disk.scan(
+                Keyspace::Hints,
+                &prefix,
+                scan_cursor(&after),
+                SCAN_BATCH_ROWS,
+            )?;
             let Some((last, _)) = found.last() else { break };
             after = last.clone();
             for (row, value) in &found {
@@ -139,6 +160,6 @@ fn hints(replica: &LocalReplica, partition: Partition, after: &Bytes) -> Result<
     Ok(page)
 }
 
-fn behind(after: &Bytes) -> Option<&[u8]> {
+fn scan_cursor(after: &Bytes) -> Option<&[u8]> {
     (!after.is_empty()).then_some(&after[..])
 }

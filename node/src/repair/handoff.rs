@@ -8,7 +8,7 @@ use std::{
 
 use atoll_ring::{NodeId, Token};
 use atoll_transport::CallError;
-use atoll_wire::{Ack, ErrorCode, Lane, Replicate, Reply, Request};
+use atoll_wire::{AckLevel, Channel, ErrorCode, ReplicateRequest, Reply, Request};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
@@ -17,239 +17,256 @@ use crate::{
     clock::sleep_until,
     cluster::Cluster,
     mutation::{self, Mutation},
-    repair::Repair,
-    replica::{self, LocalReplica, Own, buckets::of_row, fence, hints::PAGE},
-    storage::{Space, StoreError, rows},
+    repair::AntiEntropy,
+    replica::{self, LocalCopy, LocalReplica, buckets::bucket_of_row, fence, hints::PAGE},
+    storage::{Keyspace, StoreError, rows},
     threads::Scope,
 };
 
-/// Hints on their way to one owner at the same time. The next one leaves when one is acknowledged, so the owner sets the
-/// pace. Enough to share its syncs, and few enough that its clients hardly notice.
+/// Maximum number of hints in flight to one owner. Each acknowledgement releases the next hint, so
+/// the owner sets the pace. The value lets hints share fsyncs with little effect on the owner's
+/// clients.
 const IN_FLIGHT_MAX: usize = 16;
 
-/// Bytes of hints on their way to one owner at the same time, unless a single one is larger.
+/// Maximum bytes of hints in flight to one owner, unless a single hint is larger.
 const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 
-/// How long one may take.
-const DELIVERY_LIMIT: Duration = Duration::from_secs(4);
+/// Timeout for delivering one hint.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long hints wait that were refused, the first time, and how long to wait for an owner that did not answer.
+/// Initial retry delay for rejected hints, and the retry delay for an unresponsive owner.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How long to wait for a hint that is queued for the disk and not yet among its rows.
-const APPLIED_SOON: Duration = Duration::from_millis(20);
+/// Delay while a hint is queued for disk but not yet visible to scans.
+const QUEUED_HINT_DELAY: Duration = Duration::from_millis(20);
 
-/// Refused hints that are remembered and passed over until they have waited; past that all of them wait.
+/// Maximum number of rejected hints that are tracked and skipped until their retry. Beyond it, all
+/// hints wait.
 const REFUSED_MAX: usize = 1024;
 
-/// The longest wait of refused hints. It doubles each time they are refused again.
+/// Maximum retry delay for rejected hints. The delay doubles with each rejection.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Delivers the hints for one owner whenever it is up and there are any; to others if it stays away for too long. For
-/// ever.
-pub(crate) async fn deliver(repair: Arc<Repair>, target: NodeId) {
-    let mut away_since: Option<Instant> = None;
-    let mut refused = Refused::default();
+/// Delivers one owner's hints whenever it is up, or redirects them to the other owners if it is
+/// down for too long. Returns only if storage fails.
+pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
+    let mut down_since: Option<Instant> = None;
+    let mut refused = RejectedHints::default();
     loop {
         let added = repair.replica.hints.added.notified();
-        let came_up = repair.cluster.failure_detector.came_up.notified();
-        tokio::pin!(added, came_up);
+        let peer_up = repair.cluster.failure_detector.peer_up.notified();
+        tokio::pin!(added, peer_up);
         added.as_mut().enable();
-        came_up.as_mut().enable(); // before looking, or a change in between would be missed
+        peer_up.as_mut().enable(); // Register before checking so that no change is missed.
         let now = repair.clock.now();
-        refused.forget_when_due(now);
+        refused.clear_if_expired(now);
         let up = repair.cluster.failure_detector.is_up(target);
-        let away_until = match up {
+        let redirect_at = match up {
             true => {
-                away_since = None;
+                down_since = None;
                 None
             }
-            false => Some(*away_since.get_or_insert(now) + repair.replica.hints.limits.away_max),
+            false => {
+                Some(*down_since.get_or_insert(now) + repair.replica.hints.limits.downtime_max)
+            }
         };
-        let to = match away_until {
-            _ if repair.cluster.view().member(target).is_none() => To::AnyOtherOwner,
-            None => To::Target,
-            Some(until) if now >= until => To::AnyOtherOwner,
-            Some(_) => To::Nobody,
+        let to = match redirect_at {
+            _ if repair.cluster.view().member(target).is_none() => HintDestination::AnyOtherOwner,
+            None => HintDestination::Target,
+            Some(until) if now >= until => HintDestination::AnyOtherOwner,
+            Some(_) => HintDestination::Undecided,
         };
-        let something_new = repair.replica.hints.count(target) > refused.rows.len() as u64;
-        if to == To::Nobody || !something_new {
-            let look_again = if to == To::Nobody { away_until } else { refused.again_at };
+        let has_new_hints = repair.replica.hints.count(target) > refused.rows.len() as u64;
+        if to == HintDestination::Undecided || !has_new_hints {
+            let wake_at =
+                if to == HintDestination::Undecided { redirect_at } else { refused.retry_at };
             tokio::select! { biased;
-                () = came_up => refused = Refused::default(),
+                () = peer_up => refused = RejectedHints::default(),
                 () = added => {}
-                () = sleep_until(look_again) => {}
+                () = sleep_until(wake_at) => {}
             }
             continue;
         }
         let refused_before = refused.rows.len();
         let pass = deliver_all(&repair, target, to, &mut refused.rows);
-        let Ok(pass) = Scope::Node.around(pass).await else {
-            return; // the storage has failed, the node stops
+        let Ok(pass) = Scope::Node.wrap(pass).await else {
+            return; // Storage failed; the node is stopping.
         };
         let count = pass.delivered;
         match to {
-            To::AnyOtherOwner if count > 0 => {
-                tracing::info!(%target, count, "away for long: hints given to other owners");
+            HintDestination::AnyOtherOwner if count > 0 => {
+                tracing::info!(%target, count, "owner has been down too long; hints delivered to other owners");
             }
-            To::Target if count > 0 => tracing::info!(%target, count, "hints delivered"),
-            To::Target | To::AnyOtherOwner | To::Nobody => {}
+            HintDestination::Target if count > 0 => {
+                tracing::info!(%target, count, "hints delivered")
+            }
+            HintDestination::Target
+            | HintDestination::AnyOtherOwner
+            | HintDestination::Undecided => {}
         }
-        refused.wait_from(repair.clock.now());
+        refused.start_backoff(repair.clock.now());
         let nothing = pass.delivered == 0 && refused.rows.len() == refused_before;
-        let rest = match pass.complete {
+        let delay = match pass.complete {
             false => PAUSE,
-            true if nothing => APPLIED_SOON,
+            true if nothing => QUEUED_HINT_DELAY,
             true => continue,
         };
         tokio::select! { biased;
-            () = came_up => {}
-            () = tokio::time::sleep(rest) => {}
+            () = peer_up => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }
 
-/// Hints that their owner did not take, for instance because it plans with another view. They wait, the others do not.
+/// Hints that the owner rejected, e.g. because it has a different view. They back off without
+/// delaying other hints.
 #[derive(Default)]
-struct Refused {
+struct RejectedHints {
     rows: BTreeSet<Bytes>,
-    again_at: Option<Instant>,
-    /// How long the last wait was.
+    retry_at: Option<Instant>,
+    /// The previous retry delay.
     pause: Duration,
 }
 
-impl Refused {
-    /// Begins to wait, twice as long as the last time, if anything was refused.
-    fn wait_from(&mut self, now: Instant) {
+impl RejectedHints {
+    /// Schedules a retry after twice the previous delay, if any hint was rejected.
+    fn start_backoff(&mut self, now: Instant) {
         if self.rows.is_empty() {
-            *self = Refused::default();
-        } else if self.again_at.is_none() {
+            *self = RejectedHints::default();
+        } else if self.retry_at.is_none() {
             self.pause = (self.pause * 2).clamp(PAUSE, PAUSE_MAX);
-            self.again_at = Some(now + self.pause);
+            self.retry_at = Some(now + self.pause);
         }
     }
 
-    /// All may be tried again when they have waited long enough.
-    fn forget_when_due(&mut self, now: Instant) {
-        if self.again_at.is_some_and(|at| now >= at) {
+    /// Makes all rejected hints eligible again once the delay has elapsed.
+    fn clear_if_expired(&mut self, now: Instant) {
+        if self.retry_at.is_some_and(|at| now >= at) {
             self.rows.clear();
-            self.again_at = None;
+            self.retry_at = None;
         }
     }
 }
 
-/// Who gets the hints for an owner.
+/// The recipient of an owner's hints.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum To {
+enum HintDestination {
     /// The owner itself.
     Target,
-    /// Whoever else owns the key and has it fsynced first.
+    /// The first other owner of the key that fsyncs the hint.
     AnyOtherOwner,
-    /// Nobody yet.
-    Nobody,
+    /// No recipient yet: the owner is down, but not for long enough to redirect.
+    Undecided,
 }
 
-/// What came of going through the hints for an owner once.
-struct Pass {
+/// The result of one pass over an owner's hints.
+struct HandoffPass {
     delivered: u64,
-    /// All were tried; otherwise somebody did not answer.
+    /// True if all hints were tried; false if a recipient did not respond.
     complete: bool,
 }
 
-/// Goes once through the hints for an owner, but for those it has refused, until a delivery finds nobody there.
+/// Makes one pass over an owner's hints, skipping rejected ones. Stops when a recipient is
+/// unreachable.
 async fn deliver_all(
-    repair: &Repair,
+    repair: &AntiEntropy,
     target: NodeId,
-    to: To,
+    to: HintDestination,
     refused: &mut BTreeSet<Bytes>,
-) -> Result<Pass, StoreError> {
+) -> Result<HandoffPass, StoreError> {
     let prefix = rows::hints_for(target);
     let mut after: Option<Bytes> = None;
     let mut waiting: VecDeque<(Bytes, Bytes)> = VecDeque::new();
-    let mut flying = FuturesUnordered::new();
-    let mut flying_bytes = 0;
-    let mut pass = Pass { delivered: 0, complete: true };
+    let mut in_flight = FuturesUnordered::new();
+    let mut in_flight_bytes = 0;
+    let mut pass = HandoffPass { delivered: 0, complete: true };
     loop {
-        while pass.complete && flying.len() < IN_FLIGHT_MAX {
+        while pass.complete && in_flight.len() < IN_FLIGHT_MAX {
             if waiting.is_empty() {
                 let page =
-                    repair.replica.disk.scan(Space::Hints, &prefix, after.as_deref(), PAGE)?;
+                    repair.replica.disk.scan(Keyspace::Hints, &prefix, after.as_deref(), PAGE)?;
                 let Some((last, _)) = page.last() else { break };
                 after = Some(last.clone());
                 waiting = page.into_iter().filter(|(row, _)| !refused.contains(row)).collect();
                 continue;
             }
             let bytes = waiting.front().map_or(0, |(_, value)| value.len());
-            if !flying.is_empty() && flying_bytes + bytes > IN_FLIGHT_BYTES_MAX {
+            if !in_flight.is_empty() && in_flight_bytes + bytes > IN_FLIGHT_BYTES_MAX {
                 break;
             }
             let Some((row, value)) = waiting.pop_front() else { break };
-            flying_bytes += bytes;
+            in_flight_bytes += bytes;
             if mutation::is_on(Mutation::DropHintEarly) {
-                repair.replica.hints.delivered(target, &row, &value)?;
+                repair.replica.hints.remove_delivered(target, &row, &value)?;
             }
-            flying.push(async move {
+            in_flight.push(async move {
                 let outcome = match to {
-                    // for ever: nobody has a use for it
-                    _ if repair.replica.buckets.is_dropped(of_row(&rows::data_of_hint(&row))) => {
+                    // A dropped bucket never returns, so its hints are discarded.
+                    _ if repair
+                        .replica
+                        .buckets
+                        .is_dropped(bucket_of_row(&rows::data_of_hint(&row))) =>
+                    {
                         Delivery::Done
                     }
-                    To::Target if owns_no_longer(&repair.replica, target, &row) => {
+                    HintDestination::Target if owns_no_longer(&repair.replica, target, &row) => {
                         send_to_others(&repair.replica, target, &row, &value).await
                     }
-                    To::Target => send(&repair.cluster, target, &row, &value).await,
-                    To::AnyOtherOwner => {
+                    HintDestination::Target => send(&repair.cluster, target, &row, &value).await,
+                    HintDestination::AnyOtherOwner => {
                         send_to_others(&repair.replica, target, &row, &value).await
                     }
-                    To::Nobody => Delivery::Unreachable,
+                    HintDestination::Undecided => Delivery::Unreachable,
                 };
                 (row, value, outcome)
             });
         }
-        let Some((row, value, outcome)) = flying.next().await else { return Ok(pass) };
-        flying_bytes -= value.len();
+        let Some((row, value, outcome)) = in_flight.next().await else { return Ok(pass) };
+        in_flight_bytes -= value.len();
         match outcome {
             Delivery::Done => {
-                // a row whose removal is only queued is found again: that is no progress, and must not be tried at once
-                pass.delivered += u64::from(repair.replica.hints.delivered(target, &row, &value)?);
+                // A row whose removal is still queued is found again. That must not count as
+                // progress, or it would be retried immediately.
+                pass.delivered +=
+                    u64::from(repair.replica.hints.remove_delivered(target, &row, &value)?);
             }
             Delivery::Damaged => {
-                tracing::warn!(%target, "a hint is damaged and cannot be delivered; it is dropped");
+                tracing::warn!(%target, "dropping a corrupt hint");
                 repair.replica.count_corrupt();
-                repair.replica.hints.forget(&row, &value)?;
+                repair.replica.hints.discard(&row, &value)?;
             }
-            Delivery::NotNow if refused.len() < REFUSED_MAX => {
+            Delivery::Rejected if refused.len() < REFUSED_MAX => {
                 refused.insert(row);
             }
-            Delivery::NotNow | Delivery::Unreachable => pass.complete = false,
+            Delivery::Rejected | Delivery::Unreachable => pass.complete = false,
         }
     }
 }
 
-/// Whether the key of a hint has gone to others since, so that nobody would take it in this owner's name.
+/// Returns true if the target no longer owns the hint's key and would reject it.
 fn owns_no_longer(replica: &LocalReplica, target: NodeId, row: &Bytes) -> bool {
     let Some((bucket, key)) = rows::bucket_and_key(&rows::data_of_hint(row)) else { return false };
-    !fence::keeps_as(
+    !fence::node_stores_bucket(
         replica,
         target,
-        replica.cluster.view().partition(Token::of(&bucket.0, &key)),
+        replica.cluster.view().partition(Token::for_key(&bucket.0, &key)),
         bucket,
     )
 }
 
-/// How the delivery of one hint went.
+/// The outcome of delivering one hint.
 enum Delivery {
-    /// An owner has it fsynced.
+    /// An owner has fsynced the hint.
     Done,
-    /// The owner does not take this one, for instance because it plans with another view; the others may go on.
-    NotNow,
-    /// It is not what was written.
+    /// The owner rejected this hint, e.g. because it has a different view. Other hints may proceed.
+    Rejected,
+    /// The stored hint is corrupt.
     Damaged,
-    /// The owner did not answer, or has no room for any.
+    /// The owner did not respond or cannot accept any writes.
     Unreachable,
 }
 
-/// Gives a hint to the first other owner of its key that takes it.
+/// Delivers a hint to the first other owner of its key that accepts it.
 async fn send_to_others(
     replica: &LocalReplica,
     target: NodeId,
@@ -257,17 +274,17 @@ async fn send_to_others(
     value: &Bytes,
 ) -> Delivery {
     let data_row = rows::data_of_hint(row);
-    let Some((bucket, key)) = rows::bucket_and_key(&data_row) else { return Delivery::NotNow };
-    let Some(record) = Own::of(row, Some(value.clone())).record() else {
+    let Some((bucket, key)) = rows::bucket_and_key(&data_row) else { return Delivery::Rejected };
+    let Some(record) = LocalCopy::decode(row, Some(value.clone())).record() else {
         return Delivery::Damaged;
     };
     let view = replica.cluster.view();
-    let owners = view.owners(view.partition(Token::of(&bucket.0, &key)));
+    let owners = view.owners(view.partition(Token::for_key(&bucket.0, &key)));
     let owners = owners.first(replica.buckets.copies(bucket)).all();
     for owner in owners.into_iter().filter(|owner| *owner != target) {
         if owner == replica.cluster.id {
             let state = record.state.clone();
-            if let Ok(joined) = replica::join(replica, &data_row, state.into(), Ack::Durable)
+            if let Ok(joined) = replica::join(replica, &data_row, state.into(), AckLevel::Durable)
                 && joined.done().await.is_ok()
             {
                 return Delivery::Done;
@@ -278,34 +295,35 @@ async fn send_to_others(
             return Delivery::Done;
         }
     }
-    Delivery::NotNow
+    Delivery::Rejected
 }
 
 /// Sends one hint to an owner and waits until it is fsynced there.
 async fn send(cluster: &Cluster, to: NodeId, row: &Bytes, value: &Bytes) -> Delivery {
-    let Some(record) = Own::of(row, Some(value.clone())).record() else {
+    let Some(record) = LocalCopy::decode(row, Some(value.clone())).record() else {
         return Delivery::Damaged;
     };
     let data_row = rows::data_of_hint(row);
-    let (bucket, key) = rows::bucket_and_key(&data_row).expect("we named this row ourselves");
-    let replicate = Replicate::durably(key, record.bytes);
-    let envelope = cluster.envelope_for(cluster.clock.now() + DELIVERY_LIMIT, 0, bucket);
-    let call = cluster.transport.call(to, Lane::Bulk, envelope, Request::Replicate(replicate));
-    match tokio::time::timeout(DELIVERY_LIMIT, call).await {
+    let (bucket, key) =
+        rows::bucket_and_key(&data_row).expect("hint row keys are built locally and are valid");
+    let replicate = ReplicateRequest::durable(key, record.bytes);
+    let envelope = cluster.envelope_for(cluster.clock.now() + DELIVERY_TIMEOUT, 0, bucket);
+    let call = cluster.transport.call(to, Channel::Bulk, envelope, Request::Replicate(replicate));
+    match tokio::time::timeout(DELIVERY_TIMEOUT, call).await {
         Ok(result) => {
-            cluster.failure_detector.learn(to, &result);
+            cluster.failure_detector.record_result(to, &result);
             match result {
                 Ok((_, Reply::Replicated(done))) if done.durable => Delivery::Done,
                 Ok((_, Reply::Failed(failure))) => match failure.code {
                     ErrorCode::BucketDropped => Delivery::Done,
                     ErrorCode::Overloaded
                     | ErrorCode::Stopping
-                    | ErrorCode::Rising
+                    | ErrorCode::Starting
                     | ErrorCode::ReadOnly
                     | ErrorCode::DeadlinePassed => Delivery::Unreachable,
-                    _ => Delivery::NotNow,
+                    _ => Delivery::Rejected,
                 },
-                Err(CallError::Unsendable(_)) => Delivery::NotNow,
+                Err(CallError::Unsendable(_)) => Delivery::Rejected,
                 Ok(_) | Err(CallError::Down(_) | CallError::Overloaded | CallError::Lost(_)) => {
                     Delivery::Unreachable
                 }

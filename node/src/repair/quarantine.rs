@@ -1,22 +1,26 @@
-//! Quarantine of damaged records: how the doubt of a key ends.
+//! Recovery of quarantined keys.
 //!
-//! A damaged record was set aside ([`crate::replica::set_aside`]). What was in it lies with the other owners, if anywhere:
-//! this task asks all of them, joins what they have into the fresh record, and when that is on stable storage the key has
-//! been compared. Until then answers of this node do not count for the key.
+//! A corrupt record is moved to quarantine ([`crate::replica::set_aside`]). Its content survives,
+//! if at all, on the other owners. This task fetches the key from all of them and joins their
+//! states into a new record. Until that is on stable storage and the key is released, this node's
+//! responses for the key do not count.
 //!
-//! Doubt may end only when
-//! - **every** other owner has answered: the one left out may alone have what was lost here;
-//! - **one of them at least is not in doubt** itself: when all are, nobody knows what the key was, and saying "not found"
-//!   would be a guess. Then the doubt stays, reads fail with the reason, and somebody has to decide ([`crate::replica::quarantine::Quarantine::accept`]);
-//! - the question was put **later than the last write could end** that had counted this owner's lost copy: its other copies
-//!   may have been on their way until then. So the data are back at once, and the doubt goes after a minute.
+//! A key is released only when all of these hold:
+//! - **Every** other owner has responded, since any one of them may have the only copy of what was
+//!   lost.
+//! - **At least one of them is verified.** Otherwise the key's value is unknown and "not found"
+//!   would be a guess. The key then stays quarantined and reads fail with the reason until an
+//!   operator accepts the loss ([`crate::replica::quarantine::Quarantine::accept_loss`]).
+//! - The fetch started **after the deadline of any write** that counted the lost copy, whose other
+//!   copies may have been in flight until then. The data is therefore restored immediately, but the
+//!   key is released only after a minute.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_antientropy::Replica;
-use atoll_ring::{NodeId, Owners};
-use atoll_transport::Boxed;
-use atoll_wire::{BucketId, Doubt, ErrorCode, Fetch, Lane, Reply, Request};
+use atoll_antientropy::WatermarkedState;
+use atoll_ring::{NodeId, PartitionOwners};
+use atoll_transport::BoxFuture;
+use atoll_wire::{BucketId, Channel, ErrorCode, FetchRequest, RecoveryStatus, Reply, Request};
 use bytes::Bytes;
 use futures_util::{
     future::join_all,
@@ -30,227 +34,250 @@ use crate::{
     storage::{StoreError, rows},
 };
 
-/// Keys compared at the same time.
-const AT_ONCE: usize = 4;
+/// Maximum number of keys compared concurrently.
+const CONCURRENT_KEYS_MAX: usize = 4;
 
-/// How long one question may take.
-pub(super) const PATIENCE: Duration = Duration::from_secs(4);
+/// Timeout for one request to another owner.
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long to wait after the first attempt that did not end the doubt; twice as long each time.
+/// Delay after the first attempt that did not release the key. It doubles with each attempt.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
-/// The longest wait.
+/// Maximum retry delay.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// A key in doubt.
-struct Pending {
-    /// Which damage it was.
+/// The retry state of a quarantined key.
+struct QuarantinedKey {
+    /// The ID of the corruption event.
     damage: u64,
-    /// When we heard of it.
+    /// The time at which this task first saw the corruption.
     since: Instant,
-    again_at: Instant,
+    retry_at: Instant,
     pause: Duration,
 }
 
-/// What came of asking the other owners.
+/// The outcome of fetching a key from the other owners.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Compared {
-    /// With all of them, and what they have is here on stable storage.
-    WithAll,
-    /// With all of them, and none is sure of what it says.
-    AllInDoubt,
-    /// Not with all of them.
+pub(super) enum OwnerComparison {
+    /// All owners responded, and their state is on local stable storage.
+    Complete,
+    /// All owners responded, but none has a verified state.
+    AllUnverified,
+    /// Not all owners responded.
     Incomplete,
 }
 
-/// Compares keys in doubt with their other owners until none is left. For ever.
-pub(crate) async fn watch(replica: Arc<LocalReplica>) {
-    let mut pending: BTreeMap<Bytes, Pending> = BTreeMap::new();
+/// Compares quarantined keys with their other owners until they are released. Returns only if
+/// storage fails.
+pub(crate) async fn recovery_loop(replica: Arc<LocalReplica>) {
+    let mut pending: BTreeMap<Bytes, QuarantinedKey> = BTreeMap::new();
     loop {
         let added = replica.quarantine.added.notified();
-        let came_up = replica.cluster.failure_detector.came_up.notified();
-        tokio::pin!(added, came_up);
+        let peer_up = replica.cluster.failure_detector.peer_up.notified();
+        tokio::pin!(added, peer_up);
         added.as_mut().enable();
-        came_up.as_mut().enable(); // before looking, or a change in between would be missed
+        peer_up.as_mut().enable(); // Register before checking so that no change is missed.
         let now = replica.clock.now();
         for (row, key) in &mut pending {
             if replica.quarantine.is_accepted(row) {
-                key.again_at = key.again_at.min(now + key.pause.min(PAUSE));
+                key.retry_at = key.retry_at.min(now + key.pause.min(PAUSE));
             }
         }
-        learn(&mut pending, replica.quarantine.keys(), now);
-        let due: Vec<Bytes> = pending
+        update_pending(&mut pending, replica.quarantine.keys(), now);
+        let ready: Vec<Bytes> = pending
             .iter()
-            .filter(|(_, key)| key.again_at <= now)
+            .filter(|(_, key)| key.retry_at <= now)
             .map(|(row, _)| row.clone())
             .collect();
-        if due.is_empty() {
-            let next = pending.values().map(|key| key.again_at).min();
+        if ready.is_empty() {
+            let next = pending.values().map(|key| key.retry_at).min();
             tokio::select! { biased;
                 () = added => {}
-                () = came_up => pending.values_mut().for_each(|key| {
-                    key.again_at = key.again_at.min(now + PAUSE);
+                () = peer_up => pending.values_mut().for_each(|key| {
+                    key.retry_at = key.retry_at.min(now + PAUSE);
                     key.pause = PAUSE;
                 }),
                 () = sleep_until(next) => {}
             }
             continue;
         }
-        if compare_all(&replica, due, &mut pending).await.is_err() {
-            return; // the storage has failed, the node stops
+        if compare_all(&replica, ready, &mut pending).await.is_err() {
+            return; // Storage failed; the node is stopping.
         }
     }
 }
 
-/// New ones are due at once, and so are those damaged again.
-fn learn(pending: &mut BTreeMap<Bytes, Pending>, in_doubt: Vec<(Bytes, u64)>, now: Instant) {
-    let in_doubt: BTreeMap<Bytes, u64> = in_doubt.into_iter().collect();
-    pending.retain(|row, key| in_doubt.get(row) == Some(&key.damage));
-    for (row, damage) in in_doubt {
-        pending.entry(row).or_insert(Pending { damage, since: now, again_at: now, pause: PAUSE });
+/// Updates `pending` from the quarantine. New keys and keys corrupted again are scheduled
+/// immediately.
+fn update_pending(
+    pending: &mut BTreeMap<Bytes, QuarantinedKey>,
+    unverified: Vec<(Bytes, u64)>,
+    now: Instant,
+) {
+    let unverified: BTreeMap<Bytes, u64> = unverified.into_iter().collect();
+    pending.retain(|row, key| unverified.get(row) == Some(&key.damage));
+    for (row, damage) in unverified {
+        pending.entry(row).or_insert(QuarantinedKey {
+            damage,
+            since: now,
+            retry_at: now,
+            pause: PAUSE,
+        });
     }
 }
 
 async fn compare_all(
     replica: &Arc<LocalReplica>,
-    due: Vec<Bytes>,
-    pending: &mut BTreeMap<Bytes, Pending>,
+    ready: Vec<Bytes>,
+    pending: &mut BTreeMap<Bytes, QuarantinedKey>,
 ) -> Result<(), StoreError> {
-    let mut due = due.into_iter();
-    let mut asking = FuturesUnordered::new();
+    let mut ready = ready.into_iter();
+    let mut in_flight = FuturesUnordered::new();
     loop {
-        while asking.len() < AT_ONCE
-            && let Some(row) = due.next()
+        while in_flight.len() < CONCURRENT_KEYS_MAX
+            && let Some(row) = ready.next()
         {
-            let asked_at = replica.clock.now();
-            asking.push(async move {
+            let started_at = replica.clock.now();
+            in_flight.push(async move {
                 let compared = compare(replica, &row, replica.quarantine.is_accepted(&row)).await;
-                (compared, row, asked_at)
+                (compared, row, started_at)
             });
         }
-        let Some((compared, row, asked_at)) = asking.next().await else { return Ok(()) };
+        let Some((compared, row, started_at)) = in_flight.next().await else { return Ok(()) };
         let Some(key) = pending.get_mut(&row) else { continue };
-        let late_enough = key.since + replica.doubt.recovery_delay;
+        let release_at = key.since + replica.unverified.recovery_delay;
         let compared = compared?;
         match compared {
-            Compared::WithAll if asked_at >= late_enough => {
+            OwnerComparison::Complete if started_at >= release_at => {
                 replica.quarantine.release(&row, key.damage).await?;
-                tracing::info!(row = %row.escape_ascii(), "a damaged record is whole again");
+                tracing::info!(row = %row.escape_ascii(), "corrupt record repaired");
             }
-            Compared::AllInDoubt if replica.quarantine.is_accepted(&row) => {
+            OwnerComparison::AllUnverified if replica.quarantine.is_accepted(&row) => {
                 replica.quarantine.release(&row, key.damage).await?;
-                tracing::warn!(row = %row.escape_ascii(), "what is left of a key is accepted");
+                tracing::warn!(row = %row.escape_ascii(), "data loss accepted for a corrupt key");
             }
-            Compared::WithAll => key.again_at = late_enough,
-            Compared::AllInDoubt | Compared::Incomplete => {
-                if compared == Compared::AllInDoubt && key.pause == PAUSE {
+            OwnerComparison::Complete => key.retry_at = release_at,
+            OwnerComparison::AllUnverified | OwnerComparison::Incomplete => {
+                if compared == OwnerComparison::AllUnverified && key.pause == PAUSE {
                     let row = row.escape_ascii();
-                    tracing::error!(%row, "every copy of a key is damaged or in doubt");
+                    tracing::error!(%row, "every replica of a key is corrupt or unverified");
                 }
-                key.again_at = replica.clock.now() + key.pause;
+                key.retry_at = replica.clock.now() + key.pause;
                 key.pause = (key.pause * 2).min(PAUSE_MAX);
             }
         }
     }
 }
 
-/// What another owner says.
-enum Answer {
-    /// What it holds, and whether that may be less than it once knew.
-    Says(Replica, bool),
-    /// Its record is damaged too.
+/// Another owner's response for a quarantined key.
+enum OwnerResponse {
+    /// The owner's state, and whether it is unverified.
+    State(WatermarkedState, bool),
+    /// The owner's record is corrupt too.
     Damaged,
-    Silent,
+    NoResponse,
 }
 
-/// Asks all other owners for a key and joins what they have. With `is_accepted`, it also keeps
-/// what only owners in doubt have.
+/// Fetches a key from all other owners and joins their states. If `is_accepted` is true, stores the
+/// result even if all owners are unverified.
 pub(super) async fn compare(
     replica: &Arc<LocalReplica>,
     row: &Bytes,
     is_accepted: bool,
-) -> Result<Compared, StoreError> {
+) -> Result<OwnerComparison, StoreError> {
     let (Some((bucket, key)), Some(partition)) =
         (rows::bucket_and_key(row), rows::partition_of_data(row))
     else {
-        return Ok(Compared::Incomplete); // the name itself is damaged: nobody can be asked
+        return Ok(OwnerComparison::Incomplete); // The row key itself is corrupt, so it cannot be fetched.
     };
     let view = replica.cluster.view();
-    let keepers = view.owners(partition).first(replica.buckets.copies(bucket));
-    let owners = view.living(keepers);
-    let (Owners::One(settled) | Owners::Joint { old: settled, .. }) = keepers;
+    let bucket_owners = view.owners(partition).first(replica.buckets.copies(bucket));
+    let owners = view.live_owners(bucket_owners);
+    let (PartitionOwners::One(old_owners) | PartitionOwners::Joint { old: old_owners, .. }) =
+        bucket_owners;
     if !owners.contains(&replica.cluster.id) {
-        return Ok(Compared::Incomplete); // what is left of it here is handed over (`moves::clean`)
+        // The remaining local data is handed off (`rebalance::clean`).
+        return Ok(OwnerComparison::Incomplete);
     }
     let others: Vec<NodeId> =
         owners.into_iter().filter(|owner| *owner != replica.cluster.id).collect();
-    let asked = others.iter().map(|owner| ask(replica, *owner, bucket, key.clone()));
-    let answers = join_all(asked).await;
+    let calls = others.iter().map(|owner| fetch_from_owner(replica, *owner, bucket, key.clone()));
+    let responses = join_all(calls).await;
 
-    let mut joined: Option<Replica> = None;
-    let (mut all_answered, mut any_sure) = (true, false);
-    for (owner, answer) in others.iter().zip(answers) {
-        match answer {
-            Answer::Says(theirs, in_doubt) => {
-                // that one who only joins holds nothing says nothing
-                any_sure |= !in_doubt && (!theirs.state.is_unknown() || settled.contains(owner));
+    let mut joined: Option<WatermarkedState> = None;
+    let (mut all_answered, mut any_verified) = (true, false);
+    for (owner, response) in others.iter().zip(responses) {
+        match response {
+            OwnerResponse::State(remote, unverified) => {
+                // An empty state from a joining owner proves nothing.
+                any_verified |=
+                    !unverified && (!remote.state.is_unknown() || old_owners.contains(owner));
                 match &mut joined {
-                    Some(joined) => joined.join(theirs),
-                    None => joined = Some(theirs),
+                    Some(joined) => joined.join(remote),
+                    None => joined = Some(remote),
                 }
             }
-            Answer::Damaged => {}
-            Answer::Silent => all_answered = false,
+            OwnerResponse::Damaged => {}
+            OwnerResponse::NoResponse => all_answered = false,
         }
     }
-    // What only owners in doubt have stays with them for now. With it here, our trees would be equal to those of an owner
-    // that has lost its memory and compares with us: it would end its doubt without ever hearing of this key.
-    let may_keep = any_sure || is_accepted;
+    // Do not yet store data that only unverified owners have. It would make this node's trees equal
+    // to those of a recovering owner, which would then finish its recovery without learning that
+    // this key is corrupt.
+    let may_keep = any_verified || is_accepted;
     if let Some(joined) = joined
-        && !(joined.state.is_unknown() && joined.floor.is_none())
+        && !(joined.state.is_unknown() && joined.watermark.is_none())
         && may_keep
     {
         match replica::restore(replica, row, joined) {
-            Ok(kept) => kept.done().await?,
-            Err(_) => return Ok(Compared::Incomplete), // no room on the disk; later perhaps
+            Ok(commit) => commit.done().await?,
+            Err(_) => return Ok(OwnerComparison::Incomplete), // The disk is full; retry later.
         }
     }
-    Ok(match (all_answered, any_sure) {
-        (false, _) => Compared::Incomplete,
-        (true, false) => Compared::AllInDoubt,
-        (true, true) => Compared::WithAll,
+    Ok(match (all_answered, any_verified) {
+        (false, _) => OwnerComparison::Incomplete,
+        (true, false) => OwnerComparison::AllUnverified,
+        (true, true) => OwnerComparison::Complete,
     })
 }
 
-fn ask(replica: &Arc<LocalReplica>, owner: NodeId, bucket: BucketId, key: Bytes) -> Boxed<Answer> {
+fn fetch_from_owner(
+    replica: &Arc<LocalReplica>,
+    owner: NodeId,
+    bucket: BucketId,
+    key: Bytes,
+) -> BoxFuture<OwnerResponse> {
     if replica.cluster.failure_detector.is_down(owner) {
-        return Box::pin(async { Answer::Silent });
+        return Box::pin(async { OwnerResponse::NoResponse });
     }
-    let fetch = Request::Fetch(Fetch {
+    let fetch = Request::Fetch(FetchRequest {
         key,
         durable: true,
         hints: false,
         bytes_max: 0,
-        held: None,
+        known_digest: None,
         ballot: None,
     });
-    let envelope = replica.cluster.envelope_for(replica.clock.now() + PATIENCE, 0, bucket);
-    let call = replica.cluster.transport.call(owner, Lane::Bulk, envelope, fetch);
+    let envelope = replica.cluster.envelope_for(replica.clock.now() + FETCH_TIMEOUT, 0, bucket);
+    let call = replica.cluster.transport.call(owner, Channel::Bulk, envelope, fetch);
     let replica = replica.clone();
     Box::pin(async move {
-        let Ok(answer) = tokio::time::timeout(PATIENCE, call).await else {
-            return Answer::Silent;
+        let Ok(response) = tokio::time::timeout(FETCH_TIMEOUT, call).await else {
+            return OwnerResponse::NoResponse;
         };
-        replica.cluster.failure_detector.learn(owner, &answer);
-        match answer {
-            Ok((_, Reply::Fetched(fetched))) => match replica.fetched(bucket, &fetched) {
-                Some(theirs) => Answer::Says(theirs, fetched.doubt != Doubt::No),
-                None => Answer::Silent,
+        replica.cluster.failure_detector.record_result(owner, &response);
+        match response {
+            Ok((_, Reply::Fetched(fetched))) => match replica.decode_fetched(bucket, &fetched) {
+                Some(remote) => OwnerResponse::State(
+                    remote,
+                    fetched.recovery_status != RecoveryStatus::Verified,
+                ),
+                None => OwnerResponse::NoResponse,
             },
             Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Corrupt => {
-                Answer::Damaged
+                OwnerResponse::Damaged
             }
-            Ok(_) | Err(_) => Answer::Silent,
+            Ok(_) | Err(_) => OwnerResponse::NoResponse,
         }
     })
 }

@@ -4,11 +4,11 @@
 //! other has lost. Digests are recomputed, and keys whose record does not match its digest are
 //! quarantined individually.
 //!
-//! **Remote step** ([`repair`]). Where both were damaged, the affected keys are unknown. The node
-//! asks the other owners for their keys and digests in the range and repairs every key that
-//! differs. The conditions of [`super::quarantine`] apply: all owners have answered, one of them is
-//! intact, and the recovery delay has passed. A range stays quarantined for the buckets that have
-//! no intact replica, until an operator accepts the loss.
+//! **Remote step** ([`repair`]). Where both were corrupt, the affected keys are unknown. The node
+//! fetches the other owners' keys and digests in the range and repairs every key that differs. The
+//! conditions of [`super::quarantine`] apply: all owners have responded, one of them is intact, and
+//! the recovery delay has passed. A range stays quarantined for the buckets that have no intact
+//! replica, until an operator accepts the loss.
 //!
 //! A promise on a strong key does not change its digest, so both steps raise the promise of every
 //! strong key in the range above any that the node can have made.
@@ -20,10 +20,10 @@ use std::{
 };
 
 use atoll_antientropy::Digest;
-use atoll_ring::{NodeId, Owners, Partition};
+use atoll_ring::{NodeId, Partition, PartitionOwners};
 use atoll_wire::{
-    Doubt, ErrorCode, Failure, Lane, Reply, Request, Scan, Scanned, ScannedRow,
-    limits::SCAN_ROWS_MAX,
+    Channel, ErrorCode, Failure, RecoveryStatus, Reply, Request, ScanReply, ScanRequest,
+    ScannedRow, limits::SCAN_ROWS_MAX,
 };
 use bytes::Bytes;
 use futures_util::{
@@ -32,32 +32,32 @@ use futures_util::{
 };
 use tokio::time::Instant;
 
-use super::quarantine::{self, Compared, PATIENCE, PAUSE, PAUSE_MAX};
+use super::quarantine::{self, FETCH_TIMEOUT, OwnerComparison, PAUSE, PAUSE_MAX};
 use crate::{
     clock::sleep_until,
     replica::{
         self, LocalReplica,
-        buckets::{gossip, of_row},
+        buckets::{bucket_of_row, gossip},
         fence,
         strong::{is_strong, owner},
     },
     request::failed,
     storage::{
-        Space, StoreError,
-        guard::{DamagedRange, Loss, RowRange},
+        Keyspace, StoreError,
+        guard::{DamagedRange, RangeLoss, RowRange},
         rows,
-        summary::Summary,
+        summary::RecordSummary,
     },
 };
 
-/// How often the store is asked for damage that its background work has found.
+/// Interval at which the store is polled for corruption found by its background work.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 
 /// Records verified without yielding. Few, because each may be large.
-const STEP: usize = 16;
+const VERIFY_BATCH_ROWS: usize = 16;
 
 /// Keys fetched from the other owners concurrently.
-const AT_ONCE: usize = 16;
+const CONCURRENT_KEYS_MAX: usize = 16;
 
 /// Runs the local step for every range. Returns when the storage fails.
 pub(crate) async fn verify(replica: Arc<LocalReplica>) {
@@ -84,20 +84,20 @@ pub(crate) async fn verify(replica: Arc<LocalReplica>) {
         }
         let _ = tokio::time::timeout(POLL_PERIOD, changed).await;
     };
-    replica.disk.give_up(error);
+    replica.disk.fail_permanently(error);
 }
 
 /// Returns the partition that contains all of a range, if there is one.
 fn partition_of(replica: &LocalReplica, range: &RowRange) -> Option<Partition> {
     let partition = rows::partition_of_data(&range.after)?;
-    let is_inside = range.last <= RowRange::of_partition(partition).last;
+    let is_inside = range.last <= RowRange::for_partition(partition).last;
     (is_inside && replica.cluster.view().partitions().contains(partition)).then_some(partition)
 }
 
 /// Splits a range at the partition boundaries.
-fn split(replica: &LocalReplica, range: &DamagedRange) -> Vec<(RowRange, Loss)> {
+fn split(replica: &LocalReplica, range: &DamagedRange) -> Vec<(RowRange, RangeLoss)> {
     let partitions = replica.cluster.view().partitions().all();
-    let parts = partitions.filter_map(|at| RowRange::of_partition(at).intersection(&range.rows));
+    let parts = partitions.filter_map(|at| RowRange::for_partition(at).intersection(&range.rows));
     parts.map(|rows| (rows, range.loss)).collect()
 }
 
@@ -106,38 +106,40 @@ async fn verify_range(
     partition: Partition,
     range: &DamagedRange,
 ) -> Result<(), StoreError> {
-    replica.disk.forget_outlines();
+    replica.disk.clear_causal_cache();
     let (prefix, promise) = (partition.0.to_be_bytes(), owner::promise_bound(replica, partition));
     let mut rest = range.rows.clone();
     while rest.after < rest.last {
         let (mut names, mut end) = (BTreeSet::new(), rest.last.clone());
-        for space in [Space::Data, Space::Digests] {
-            let page = replica.disk.scan_queued(space, &prefix, Some(&rest.after), STEP)?;
-            if let Some((last, _)) = page.get(STEP - 1) {
+        for space in [Keyspace::Data, Keyspace::Digests] {
+            let page =
+                replica.disk.scan_queued(space, &prefix, Some(&rest.after), VERIFY_BATCH_ROWS)?;
+            if let Some((last, _)) = page.get(VERIFY_BATCH_ROWS - 1) {
                 end = end.min(last.clone());
             }
             names.extend(page.into_iter().map(|(row, _)| row));
         }
         for row in names.iter().filter(|row| **row <= end) {
             let exists = replica::read(replica, row)?.is_some();
-            if exists && range.loss == Loss::Records && is_strong(replica, of_row(row)) {
+            if exists && range.loss == RangeLoss::Records && is_strong(replica, bucket_of_row(row))
+            {
                 owner::raise_promise(replica, row, promise)?;
             }
         }
         rest.after = end;
         match replica.disk.is_full() {
-            true => replica.disk.settled().done().await?,
+            true => replica.disk.synced().done().await?,
             false => tokio::task::yield_now().await,
         }
     }
-    replica.disk.settled().done().await?;
-    if range.loss == Loss::Digests {
+    replica.disk.synced().done().await?;
+    if range.loss == RangeLoss::Digests {
         replica.trees.rebuild(partition)?;
     }
     replica.disk.guard().replace(range.id, Vec::new())
 }
 
-/// When the remote step of a range is attempted next.
+/// The retry schedule of a range's remote step.
 struct Retry {
     at: Instant,
     pause: Duration,
@@ -150,7 +152,7 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
     let mut retries: BTreeMap<u64, Retry> = BTreeMap::new();
     loop {
         let changed = guard.changed.notified();
-        let came_up = replica.cluster.failure_detector.came_up.notified();
+        let peer_up = replica.cluster.failure_detector.peer_up.notified();
         let (ranges, now) = (guard.ranges(|range| !range.loss.is_local()), replica.clock.now());
         let (ids, origins): (BTreeSet<u64>, BTreeSet<u64>) =
             ranges.iter().map(|range| (range.id, range.origin)).unzip();
@@ -161,21 +163,22 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
             if replica.quarantine.has_unverified_digests(&range.rows) {
                 continue;
             }
-            let began = replica.clock.now();
-            let retry = retries.entry(range.id).or_insert(Retry { at: began, pause: PAUSE });
+            let started_at = replica.clock.now();
+            let retry = retries.entry(range.id).or_insert(Retry { at: started_at, pause: PAUSE });
             let is_accepted = replica.quarantine.is_range_accepted(partition, range);
             if is_accepted {
-                *retry = Retry { at: retry.at.min(began + PAUSE), pause: PAUSE };
+                *retry = Retry { at: retry.at.min(started_at + PAUSE), pause: PAUSE };
             }
-            if retry.at > began {
+            if retry.at > started_at {
                 continue;
             }
-            let final_from = found_at[&range.origin] + replica.doubt.recovery_delay;
-            let is_final = began >= final_from;
-            let pass = Pass { replica: &replica, partition, range, is_accepted, is_final };
+            let final_from = found_at[&range.origin] + replica.unverified.recovery_delay;
+            let is_final = started_at >= final_from;
+            let pass =
+                RangeRepairPass { replica: &replica, partition, range, is_accepted, is_final };
             let is_complete = match pass.run().await {
                 Ok(is_complete) => is_complete,
-                Err(error) => return replica.disk.give_up(error),
+                Err(error) => return replica.disk.fail_permanently(error),
             };
             let again = replica.clock.now() + retry.pause;
             retry.at = match (is_final || is_accepted, is_complete) {
@@ -189,7 +192,7 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
         let next = retries.values().map(|retry| retry.at.max(now + PAUSE)).min();
         tokio::select! { biased;
             () = changed => {}
-            () = came_up => retries.values_mut().for_each(|retry| {
+            () = peer_up => retries.values_mut().for_each(|retry| {
                 *retry = Retry { at: retry.at.min(now + PAUSE), pause: PAUSE };
             }),
             () = sleep_until(next) => {}
@@ -198,18 +201,18 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
 }
 
 /// One attempt at the remote step of a range within one partition.
-struct Pass<'a> {
+struct RangeRepairPass<'a> {
     replica: &'a Arc<LocalReplica>,
     partition: Partition,
     range: &'a DamagedRange,
     is_accepted: bool,
-    /// True if the recovery delay has passed. Earlier attempts only bring the data back.
+    /// True if the recovery delay has passed. Earlier attempts only restore the data.
     is_final: bool,
 }
 
-impl Pass<'_> {
+impl RangeRepairPass<'_> {
     /// Repairs the range page by page and releases what it can. Returns true if every owner
-    /// answered.
+    /// responded.
     async fn run(&self) -> Result<bool, StoreError> {
         let (replica, guard) = (self.replica, self.replica.disk.guard());
         let view = replica.cluster.view();
@@ -217,8 +220,8 @@ impl Pass<'_> {
             return guard.replace(self.range.id, Vec::new()).map(|()| true);
         }
         let promise = owner::promise_bound(replica, self.partition);
-        let mut left: Vec<(RowRange, Loss)> = Vec::new();
-        let mut keep = |rows: RowRange, loss: Loss| match left.last_mut() {
+        let mut left: Vec<(RowRange, RangeLoss)> = Vec::new();
+        let mut keep = |rows: RowRange, loss: RangeLoss| match left.last_mut() {
             Some(part) if part.0.last == rows.after && part.1 == loss => part.0.last = rows.last,
             _ => left.push((rows, loss)),
         };
@@ -236,7 +239,7 @@ impl Pass<'_> {
                     owner::raise_promise(replica, row, promise)?;
                 }
                 if page.damaged_copies > 0 && !self.is_accepted {
-                    keep(rows, Loss::Keys { copies: page.damaged_copies });
+                    keep(rows, RangeLoss::Keys { copies: page.damaged_copies });
                 }
             } else {
                 keep(rows, self.range.loss);
@@ -245,9 +248,9 @@ impl Pass<'_> {
         }
         if self.is_final && is_complete && !left.is_empty() {
             let partition = self.partition;
-            tracing::error!(%partition, "a damaged key range has no intact replica");
+            tracing::error!(%partition, "a corrupt key range has no intact replica");
         }
-        replica.disk.settled().done().await?;
+        replica.disk.synced().done().await?;
         let has_same_owners = replica.cluster.view().last_changed(self.partition)
             == view.last_changed(self.partition);
         if has_same_owners && left != [(self.range.rows.clone(), self.range.loss)] {
@@ -260,34 +263,38 @@ impl Pass<'_> {
     async fn repair_page(&self, rest: &RowRange) -> Result<Option<RepairedPage>, StoreError> {
         let (replica, view) = (self.replica, self.replica.cluster.view());
         let owners = view.owners(self.partition);
-        let (Owners::One(settled) | Owners::Joint { old: settled, .. }) = owners;
-        let mut peers = view.living(owners);
+        let (PartitionOwners::One(old_owners) | PartitionOwners::Joint { old: old_owners, .. }) =
+            owners;
+        let mut peers = view.live_owners(owners);
         peers.retain(|peer| *peer != replica.cluster.id);
-        let question = question(self.partition, rest, SCAN_ROWS_MAX);
-        let answers =
-            join_all(peers.iter().map(|peer| ask(replica, *peer, question.clone()))).await;
-        let Some(answers) = answers.into_iter().collect::<Option<Vec<_>>>() else {
+        let request = scan_request(self.partition, rest, SCAN_ROWS_MAX);
+        let responses =
+            join_all(peers.iter().map(|peer| scan_peer(replica, *peer, request.clone()))).await;
+        let Some(responses) = responses.into_iter().collect::<Option<Vec<_>>>() else {
             return Ok(None);
         };
-        let Reply::Scanned(own) = answer(replica, &question) else { return Ok(None) };
+        let Reply::Scanned(own) = handle_scan(replica, &request) else { return Ok(None) };
 
-        let ends = answers.iter().chain([&own]).map(|it| &it.last).filter(|it| !it.is_empty());
+        let ends = responses.iter().chain([&own]).map(|it| &it.last).filter(|it| !it.is_empty());
         let last = ends.fold(&rest.last, Ord::min).clone();
         let affected = self.range.loss.copies().unwrap_or(0);
-        // The owner in place i (from 0) stores the buckets with more than i copies.
-        let intact = peers.iter().zip(&answers).filter(|(_, answer)| answer.doubt == Doubt::No);
-        let uncovered = intact.filter_map(|(peer, answer)| {
-            Some((Owners::One(settled).from_n(*peer)? - 1).max(answer.damaged_copies))
+        // The owner at index i (from 0) stores the buckets with more than i copies.
+        let intact = peers
+            .iter()
+            .zip(&responses)
+            .filter(|(_, response)| response.recovery_status == RecoveryStatus::Verified);
+        let uncovered = intact.filter_map(|(peer, response)| {
+            Some((PartitionOwners::One(old_owners).min_n(*peer)? - 1).max(response.damaged_copies))
         });
         let mut damaged_copies = uncovered.fold(affected, u8::min);
 
         let mut digests: BTreeMap<Bytes, BTreeMap<NodeId, Digest>> = BTreeMap::new();
-        for (node, answer) in peers.iter().zip(&answers).chain([(&replica.cluster.id, &own)]) {
-            let Some(mut listed) = answer.read() else { return Ok(None) };
+        for (node, response) in peers.iter().zip(&responses).chain([(&replica.cluster.id, &own)]) {
+            let Some(mut listed) = response.decode_rows() else { return Ok(None) };
             listed.retain(|it| it.row <= last && rest.contains(&it.row));
-            let is_unknown = |it: &ScannedRow| replica.buckets.is_unheard_of(of_row(&it.row));
+            let is_unknown = |it: &ScannedRow| replica.buckets.is_unknown(bucket_of_row(&it.row));
             if *node != replica.cluster.id && listed.iter().any(is_unknown) {
-                gossip::pull(replica, *node, replica.clock.now() + PATIENCE).await;
+                gossip::pull(replica, *node, replica.clock.now() + FETCH_TIMEOUT).await;
                 if listed.iter().any(is_unknown) && !self.is_accepted {
                     return Ok(None);
                 }
@@ -296,28 +303,28 @@ impl Pass<'_> {
                 digests.entry(row).or_default().insert(*node, digest);
             }
         }
-        let copies_of = |row: &Bytes| replica.buckets.copies(of_row(row));
+        let copies_of = |row: &Bytes| replica.buckets.copies(bucket_of_row(row));
         digests.retain(|row, _| {
             let is_repairable = self.is_accepted || copies_of(row) > damaged_copies;
             self.keeps(row) && is_repairable && copies_of(row) <= affected
         });
         let differs = |(row, held): &(&Bytes, &BTreeMap<NodeId, Digest>)| {
             let own = held.get(&replica.cluster.id).filter(|own| **own != ScannedRow::DAMAGED);
-            let keepers = view.living(owners.first(copies_of(row)));
-            own.is_none() || keepers.iter().any(|keeper| held.get(keeper) != own)
+            let bucket_owners = view.live_owners(owners.first(copies_of(row)));
+            own.is_none() || bucket_owners.iter().any(|keeper| held.get(keeper) != own)
         };
         let differing: Vec<Bytes> = digests.iter().filter(differs).map(|it| it.0.clone()).collect();
         if !self.repair_keys(differing).await? {
             return Ok(None);
         }
         let has_lost_bucket = replica.buckets.registry().entries().any(|(id, entry)| {
-            let is_kept = !entry.dropped && fence::keeps(replica, self.partition, id);
-            is_kept && entry.definition.n <= damaged_copies
+            let is_owned = !entry.dropped && fence::stores_bucket(replica, self.partition, id);
+            is_owned && entry.definition.n <= damaged_copies
         });
         if !has_lost_bucket {
             damaged_copies = 0;
         }
-        let strong_rows = digests.into_keys().filter(|row| is_strong(replica, of_row(row)));
+        let strong_rows = digests.into_keys().filter(|row| is_strong(replica, bucket_of_row(row)));
         Ok(Some(RepairedPage { last, damaged_copies, strong_rows: strong_rows.collect() }))
     }
 
@@ -326,20 +333,21 @@ impl Pass<'_> {
     async fn repair_keys(&self, rows: Vec<Bytes>) -> Result<bool, StoreError> {
         let repairs = stream::iter(rows).map(|row| async move {
             Ok(match quarantine::compare(self.replica, &row, self.is_accepted).await? {
-                Compared::WithAll => true,
-                Compared::AllInDoubt if self.is_accepted || !self.is_final => true,
-                Compared::AllInDoubt => self.replica.quarantine.try_add(&row),
-                Compared::Incomplete => false,
+                OwnerComparison::Complete => true,
+                OwnerComparison::AllUnverified if self.is_accepted || !self.is_final => true,
+                OwnerComparison::AllUnverified => self.replica.quarantine.try_add(&row),
+                OwnerComparison::Incomplete => false,
             })
         });
-        let results: Vec<Result<bool, StoreError>> = repairs.buffered(AT_ONCE).collect().await;
+        let results: Vec<Result<bool, StoreError>> =
+            repairs.buffered(CONCURRENT_KEYS_MAX).collect().await;
         results.into_iter().try_fold(true, |all, one| Ok(all & one?))
     }
 
     fn keeps(&self, row: &Bytes) -> bool {
-        let bucket = of_row(row);
-        self.replica.buckets.living(bucket).is_ok()
-            && fence::keeps(self.replica, self.partition, bucket)
+        let bucket = bucket_of_row(row);
+        self.replica.buckets.active(bucket).is_ok()
+            && fence::stores_bucket(self.replica, self.partition, bucket)
     }
 }
 
@@ -352,35 +360,47 @@ struct RepairedPage {
     strong_rows: Vec<Bytes>,
 }
 
-fn question(partition: Partition, range: &RowRange, limit: usize) -> Scan {
+fn scan_request(partition: Partition, range: &RowRange, limit: usize) -> ScanRequest {
     let (after, through) = (range.after.clone(), range.last.clone());
-    Scan { partition: partition.0, after, limit: u16::try_from(limit).expect("it fits"), through }
+    ScanRequest {
+        partition: partition.0,
+        after,
+        limit: u16::try_from(limit).expect("the limit fits in u16"),
+        through,
+    }
 }
 
-async fn ask(replica: &LocalReplica, peer: NodeId, question: Scan) -> Option<Scanned> {
+async fn scan_peer(
+    replica: &LocalReplica,
+    peer: NodeId,
+    request: ScanRequest,
+) -> Option<ScanReply> {
     if replica.cluster.failure_detector.is_down(peer) {
         return None;
     }
-    let envelope = replica.cluster.envelope(replica.clock.now() + PATIENCE, 0);
-    let after = question.after.clone();
-    let call = replica.cluster.transport.call(peer, Lane::Bulk, envelope, Request::Scan(question));
-    let answer = tokio::time::timeout(PATIENCE, call).await.ok()?;
-    replica.cluster.failure_detector.learn(peer, &answer);
-    match answer.ok()?.1 {
+    let envelope = replica.cluster.envelope(replica.clock.now() + FETCH_TIMEOUT, 0);
+    let after = request.after.clone();
+    let call =
+        replica.cluster.transport.call(peer, Channel::Bulk, envelope, Request::Scan(request));
+    let response = tokio::time::timeout(FETCH_TIMEOUT, call).await.ok()?;
+    replica.cluster.failure_detector.record_result(peer, &response);
+    match response.ok()?.1 {
         Reply::Scanned(page) if page.last.is_empty() || page.last > after => Some(page),
         _ => None,
     }
 }
 
-/// Answers a [`Scan`] of a range: the keys of all buckets with their digests. The page ends at the
-/// next boundary of a quarantined range, so that [`Scanned::damaged_copies`] holds for all of it.
-pub(crate) fn answer(replica: &LocalReplica, asked: &Scan) -> Reply {
-    try_answer(replica, asked).map_or_else(failed, Reply::Scanned)
+/// Handles a [`Scan`] of a range: returns the keys of all buckets with their digests. The page ends
+/// at the next boundary of a quarantined range, so that [`Scanned::damaged_copies`] holds for all
+/// of it.
+pub(crate) fn handle_scan(replica: &LocalReplica, request: &ScanRequest) -> Reply {
+    try_scan(replica, request).map_or_else(failed, Reply::Scanned)
 }
 
-fn try_answer(replica: &LocalReplica, asked: &Scan) -> Result<Scanned, Failure> {
-    let (partition, limit) = (Partition(asked.partition), SCAN_ROWS_MAX.min(asked.limit.into()));
-    let mut page = RowRange { after: asked.after.clone(), last: asked.through.clone() };
+fn try_scan(replica: &LocalReplica, request: &ScanRequest) -> Result<ScanReply, Failure> {
+    let (partition, limit) =
+        (Partition(request.partition), SCAN_ROWS_MAX.min(request.limit.into()));
+    let mut page = RowRange { after: request.after.clone(), last: request.through.clone() };
     let mut digests = BTreeMap::new();
     if limit > 0 {
         let view = replica.cluster.view();
@@ -391,9 +411,9 @@ fn try_answer(replica: &LocalReplica, asked: &Scan) -> Result<Scanned, Failure> 
             return Err(Failure::refused(ErrorCode::StaleView, detail));
         }
         let prefix = partition.0.to_be_bytes();
-        let stored = replica.disk.scan_queued(Space::Digests, &prefix, Some(&page.after), limit);
-        let stored = stored.map_err(|error| replica::stopping(&error))?;
-        digests.extend(stored.into_iter().map(|(row, it)| (row, Summary::read(&it).digest)));
+        let stored = replica.disk.scan_queued(Keyspace::Digests, &prefix, Some(&page.after), limit);
+        let stored = stored.map_err(|error| replica::storage_failure(&error))?;
+        digests.extend(stored.into_iter().map(|(row, it)| (row, RecordSummary::read(&it).digest)));
         let damaged = replica.quarantine.keys_of(partition, &page.after, limit);
         digests.extend(damaged.into_iter().map(|row| (row, ScannedRow::DAMAGED)));
         if let Some(last) = digests.keys().nth(limit - 1) {
@@ -413,19 +433,23 @@ fn try_answer(replica: &LocalReplica, asked: &Scan) -> Result<Scanned, Failure> 
     let listed = digests.into_iter().filter(|(row, _)| page.contains(row));
     let listed: Vec<_> =
         listed.map(|(row, digest)| ScannedRow { row, alive: false, digest }).collect();
-    Ok(Scanned {
+    Ok(ScanReply {
         damaged_copies: covering.filter_map(|range| range.loss.copies()).max().unwrap_or(0),
-        last: if page.last == asked.through { Bytes::new() } else { page.last },
-        looked_at: 0,
-        doubt: if replica.doubt.covers_partition(partition) { Doubt::Forgetful } else { Doubt::No },
-        rows: Scanned::tail(&listed),
+        last: if page.last == request.through { Bytes::new() } else { page.last },
+        examined: 0,
+        recovery_status: if replica.unverified.covers_partition(partition) {
+            RecoveryStatus::Recovering
+        } else {
+            RecoveryStatus::Verified
+        },
+        rows: ScanReply::encode_rows(&listed),
     })
 }
 
 /// Quarantines, within `partitions`, the ranges that are quarantined on a peer. A node that has
-/// lost its data calls this before it ends its recovery: what the peer has lost may be what this
-/// node has lost too, and the peer would otherwise take this node for an intact replica. Returns
-/// false if the peer did not answer.
+/// lost its data calls this before it ends its recovery: both may have lost the same data, and the
+/// peer would otherwise treat this node as an intact replica. Returns false if the peer did not
+/// respond.
 pub(super) async fn inherit(
     replica: &LocalReplica,
     peer: NodeId,
@@ -433,14 +457,15 @@ pub(super) async fn inherit(
 ) -> Result<bool, StoreError> {
     let mut rest = RowRange::ALL;
     while rest.after < rest.last {
-        let Some(page) = ask(replica, peer, question(Partition(0), &rest, 0)).await else {
+        let Some(page) = scan_peer(replica, peer, scan_request(Partition(0), &rest, 0)).await
+        else {
             return Ok(false);
         };
         let last = if page.last.is_empty() { rest.last.clone() } else { page.last };
         let rows = RowRange { after: std::mem::replace(&mut rest.after, last.clone()), last };
         let parts = partitions.iter().filter(|_| page.damaged_copies > 0);
-        for part in parts.filter_map(|at| RowRange::of_partition(*at).intersection(&rows)) {
-            let loss = Loss::Keys { copies: page.damaged_copies };
+        for part in parts.filter_map(|at| RowRange::for_partition(*at).intersection(&rows)) {
+            let loss = RangeLoss::Keys { copies: page.damaged_copies };
             let known = replica.quarantine.overlapping(&part);
             if !known.iter().any(|range| range.rows == part && range.loss == loss) {
                 replica.disk.guard().quarantine(part, loss)?;

@@ -1,74 +1,79 @@
-//! Answers a batch: what another node asks in one message about several keys ([`crate::cluster::batch`]).
+//! Handles a batch: several per-key requests from another node in one message
+//! ([`crate::cluster::batch`]).
 //!
-//! Each request is judged, done and answered as if it had come alone; one that fails does so alone. What they share is the wait for the
-//! disk: all states are queued first, and then there is one wait for the commit that holds the last of them.
+//! Each request is checked, executed and replied to independently, and one failure does not affect
+//! the others. They share only the disk wait: all states are queued first, followed by one wait for
+//! the commit that contains the last of them.
 
 use std::sync::Arc;
 
-use atoll_transport::Answer;
+use atoll_transport::HandlerReply;
 use atoll_wire::{
-    Batch, Batched, ErrorCode, Failure, Kind, Reply, Request,
-    frame::{Encoded, encode_reply},
+    BatchReply, ErrorCode, Failure, InternodeBatch, MessageKind, Reply, Request,
+    frame::{EncodedFrame, encode_reply},
     limits::MANY_TAIL_BYTES_MAX,
 };
 
-use super::{LocalReplica, TakenIn, fetch, take_in};
-use crate::request::{Due, failed};
+use super::{AcceptedWrite, LocalReplica, accept_write, fetch};
+use crate::request::{RequestContext, failed};
 
-/// Answers all of them together.
-pub(crate) fn answer(replica: &Arc<LocalReplica>, batch: &Batch) -> Answer {
-    let Some(frames) = batch.read() else {
-        let detail = "these bytes are no requests, or too many";
-        return Answer::Now(failed(Failure::refused(ErrorCode::Malformed, detail)));
+/// Handles all requests in the batch and returns one combined reply.
+pub(crate) fn handle_batch(replica: &Arc<LocalReplica>, batch: &InternodeBatch) -> HandlerReply {
+    let Some(frames) = batch.decode_frames() else {
+        let detail = "the batch is malformed or contains too many requests";
+        return HandlerReply::Ready(failed(Failure::refused(ErrorCode::Malformed, detail)));
     };
-    let mut replies = Replies { replica: replica.clone(), frames: Vec::new(), bytes: 0 };
-    let mut taken: Vec<(u64, TakenIn)> = Vec::new();
+    let mut replies = BatchReplies { replica: replica.clone(), frames: Vec::new(), bytes: 0 };
+    let mut accepted: Vec<(u64, AcceptedWrite)> = Vec::new();
     for frame in frames {
-        // what is not answered here is asked again alone: also what must wait until this node knows more
+        // The sender retries skipped requests individually. This includes those that must wait for
+        // this node to catch up.
         let Ok((envelope, request)) = frame.request() else { continue };
-        let due = Due::of(&envelope, replica.clock.now());
+        let ctx = RequestContext::new(&envelope, replica.clock.now());
         replica.cluster.scope_of_request(envelope.bucket, &request).run(|| match request {
-            Request::Fetch(asked)
-                if replica.knows_enough(&envelope, replica.cluster.id, &asked.key) =>
+            Request::Fetch(request)
+                if replica.can_serve_now(&envelope, replica.cluster.id, &request.key) =>
             {
-                if let Answer::Now(reply) = fetch(replica, &envelope, &asked, due) {
-                    replies.add(Kind::Fetch, frame.id, &reply);
+                if let HandlerReply::Ready(reply) = fetch(replica, &envelope, &request, ctx) {
+                    replies.add(MessageKind::Fetch, frame.id, &reply);
                 }
             }
-            Request::Replicate(asked)
-                if replica.knows_enough(&envelope, replica.cluster.id, &asked.key) =>
+            Request::Replicate(request)
+                if replica.can_serve_now(&envelope, replica.cluster.id, &request.key) =>
             {
-                match take_in(replica, &envelope, &asked, due) {
-                    Ok((state, _)) => taken.push((frame.id, state)),
-                    Err(refusal) => replies.add(Kind::Replicate, frame.id, &failed(refusal)),
+                match accept_write(replica, &envelope, &request, ctx) {
+                    Ok((state, _)) => accepted.push((frame.id, state)),
+                    Err(refusal) => replies.add(MessageKind::Replicate, frame.id, &failed(refusal)),
                 }
             }
             _ => {}
         });
     }
-    let latest = taken.iter().map(|(_, state)| state.due.deadline).max();
-    let safest = taken.iter().map(|(_, state)| state.ack).max();
-    let (Some(latest), Some(safest)) = (latest, safest) else { return Answer::Now(replies.all()) };
-    let all = replica.disk.all_queued(safest);
-    Answer::Later(Box::pin(async move {
+    let latest = accepted.iter().map(|(_, state)| state.ctx.deadline).max();
+    let strongest_ack = accepted.iter().map(|(_, state)| state.ack).max();
+    let (Some(latest), Some(strongest_ack)) = (latest, strongest_ack) else {
+        return HandlerReply::Ready(replies.into_reply());
+    };
+    let all = replica.disk.all_queued(strongest_ack);
+    HandlerReply::Deferred(Box::pin(async move {
         let written = tokio::time::timeout_at(latest, all.done()).await.ok();
-        for (id, state) in taken {
-            let reply = state.confirmed(&replies.replica, written.clone());
-            replies.add(Kind::Replicate, id, &reply);
+        for (id, state) in accepted {
+            let reply = state.into_reply(&replies.replica, written.clone());
+            replies.add(MessageKind::Replicate, id, &reply);
         }
-        replies.all()
+        replies.into_reply()
     }))
 }
 
-struct Replies {
+struct BatchReplies {
     replica: Arc<LocalReplica>,
-    frames: Vec<Encoded>,
+    frames: Vec<EncodedFrame>,
     bytes: usize,
 }
 
-impl Replies {
-    /// An answer for which there is no room is left out.
-    fn add(&mut self, kind: Kind, id: u64, reply: &Reply) {
+impl BatchReplies {
+    /// Adds a reply, or omits it if it does not fit in the frame.
+    fn add(&mut self, kind: MessageKind, id: u64, reply: &Reply) {
         if let Ok([head, tail]) = encode_reply(kind, id, self.replica.cluster.view().epoch(), reply)
             && self.bytes + head.len() + tail.len() <= MANY_TAIL_BYTES_MAX
         {
@@ -77,7 +82,7 @@ impl Replies {
         }
     }
 
-    fn all(self) -> Reply {
-        Reply::Batched(Batched::of(&self.frames))
+    fn into_reply(self) -> Reply {
+        Reply::Batched(BatchReply::new(&self.frames))
     }
 }

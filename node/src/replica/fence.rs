@@ -1,11 +1,12 @@
-//! Fencing: what was planned before a partition last changed is refused.
+//! Fencing: rejects requests that were planned before their partition last changed.
 //!
-//! A move rests on what its leaving owner has promised: from the view on in which the partition is joint it takes no part in
-//! anything that was planned before. So each replica asks here before it reads or writes, and so does the coordinator in its
-//! own step. The question and the deed stand between the same two awaits, because a view may be adopted at any other time.
-//! Whoever has waited asks again before it answers.
+//! A move relies on the leaving owner rejecting all earlier plans from the moment that the
+//! partition becomes joint. Each replica therefore checks here before it reads or writes, as does
+//! the coordinator in its local write. There must be no await between the check and the operation,
+//! since a view can be adopted at any await. A handler that has waited checks again before it
+//! replies.
 //!
-//! Changes of other partitions refuse nothing: a plan is as old as the last change of its own partition allows.
+//! Changes to other partitions do not invalidate a plan.
 
 use std::time::Duration;
 
@@ -19,13 +20,13 @@ use crate::{
     replica::LocalReplica,
 };
 
-/// The longest that a request waits for this node to learn a view that others have. Longer than a view takes to come, and
-/// half of the time that a request has by default.
-const CATCH_UP_LIMIT: Duration = Duration::from_millis(500);
+/// Maximum time that a request waits for this node to fetch a newer view. It is longer than a view
+/// normally takes to arrive, and half of the default request timeout.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Refuses what another node has planned before the partition last changed. Only a client may leave the epoch out: whoever
-/// asks a replica has planned.
-pub(crate) fn of_others(
+/// Rejects a request that another node planned before the partition last changed. Only clients may
+/// omit the epoch; replica requests always carry one.
+pub(crate) fn check_remote_plan(
     cluster: &Cluster,
     partition: Partition,
     planned: Epoch,
@@ -36,8 +37,8 @@ pub(crate) fn of_others(
     }
 }
 
-/// Refuses what this node itself has planned before the partition last changed.
-pub(crate) fn of_own(
+/// Rejects a request that this node planned before the partition last changed.
+pub(crate) fn check_local_plan(
     cluster: &Cluster,
     partition: Partition,
     planned: Epoch,
@@ -54,29 +55,38 @@ fn check(cluster: &Cluster, partition: Partition, planned: Epoch) -> Result<(), 
         return Ok(());
     }
     Err(stale(format!(
-        "planned at epoch {planned}, and partition {partition} changed at {changed}"
+        "the request was planned at epoch {planned}, but partition {partition} changed at \
+             epoch {changed}"
     )))
 }
 
-/// Refuses what was planned with a view that this node does not know yet. Only strong keys need that: a node that begins to own them drops what it had
-/// before, in the commit of the view, and may not drop what it has acknowledged under that view.
-pub(crate) fn not_ahead(cluster: &Cluster, planned: Epoch) -> Result<(), Failure> {
+/// Rejects a request planned under a view that this node does not have yet. Only strong keys need
+/// this: a node that becomes their owner discards its old rows when it commits the view, and must
+/// not discard anything that it acknowledged under that view.
+pub(crate) fn check_not_ahead(cluster: &Cluster, planned: Epoch) -> Result<(), Failure> {
     let epoch = cluster.view().epoch();
     match planned <= epoch || mutation::is_on(Mutation::SkipFence) {
         true => Ok(()),
-        false => {
-            Err(stale(format!("planned at epoch {planned}, and {} knows {epoch}", cluster.id)))
-        }
+        false => Err(stale(format!(
+            "the request was planned at epoch {planned}, but {} is still at epoch {epoch}",
+            cluster.id
+        ))),
     }
 }
 
-/// Whether this node keeps a bucket's keys of the partition, as it knows now: in the old owner set, or in the new one.
-pub(crate) fn keeps(replica: &LocalReplica, partition: Partition, bucket: BucketId) -> bool {
-    keeps_as(replica, replica.cluster.id, partition, bucket)
+/// Returns true if this node is an old or new owner of the bucket's keys in the partition,
+/// according to its current view.
+pub(crate) fn stores_bucket(
+    replica: &LocalReplica,
+    partition: Partition,
+    bucket: BucketId,
+) -> bool {
+    node_stores_bucket(replica, replica.cluster.id, partition, bucket)
 }
 
-/// Whether another node does: it is among the first owners, so many of them as the bucket has copies.
-pub(crate) fn keeps_as(
+/// Returns true if `owner` is among the partition's first N owners, where N is the bucket's
+/// replication factor.
+pub(crate) fn node_stores_bucket(
     replica: &LocalReplica,
     owner: NodeId,
     partition: Partition,
@@ -86,27 +96,29 @@ pub(crate) fn keeps_as(
     replica.cluster.view().owners(partition).first(copies).contains(owner)
 }
 
-/// Refuses what only an owner may do. Whoever has sent it knows another view; which of the two is the newer one, the epochs
-/// beside request and reply tell.
-pub(crate) fn owners_only(
+/// Rejects an owner-only operation on a node that is not an owner. The sender has a different view;
+/// the epochs on the request and reply show which is newer.
+pub(crate) fn require_ownership(
     replica: &LocalReplica,
     partition: Partition,
     bucket: BucketId,
 ) -> Result<(), Failure> {
-    match keeps(replica, partition, bucket) || mutation::is_on(Mutation::SkipFence) {
+    match stores_bucket(replica, partition, bucket) || mutation::is_on(Mutation::SkipFence) {
         true => Ok(()),
         false => {
             let (me, epoch) = (replica.cluster.id, replica.cluster.view().epoch());
             let copies = replica.buckets.copies(bucket);
             Err(stale(format!(
-                "{me} is none of the first {copies} owners of partition {partition} at epoch {epoch}"
+                "{me} is not among the first {copies} owners of partition {partition} at \
+                     epoch {epoch}"
             )))
         }
     }
 }
 
-/// Refuses to stand in for a node that is no owner. If whoever asks knows a newer view than we do it may be right.
-pub(crate) fn owned_by(
+/// Rejects a hint for a node that is not an owner. If the sender's view is newer, the error is
+/// retryable.
+pub(crate) fn require_hint_target(
     replica: &LocalReplica,
     owner: NodeId,
     partition: Partition,
@@ -114,37 +126,37 @@ pub(crate) fn owned_by(
     planned: Epoch,
 ) -> Result<(), Failure> {
     let epoch = replica.cluster.view().epoch();
-    let detail =
-        format!("{owner} does not own the key, of partition {partition}, at epoch {epoch}");
-    match keeps_as(replica, owner, partition, bucket) {
+    let detail = format!("{owner} does not own the key (partition {partition}) at epoch {epoch}");
+    match node_stores_bucket(replica, owner, partition, bucket) {
         true => Ok(()),
         false if planned > epoch => Err(stale(detail)),
         false => Err(Failure::refused(ErrorCode::Malformed, detail)),
     }
 }
 
-/// Refuses to keep anything for others on a node that leaves: it has said, or is about to say, that it keeps nothing, and is
-/// let go for that.
-pub(crate) fn stays(cluster: &Cluster) -> Result<(), Failure> {
+/// Rejects hints on a node that is leaving. It is retired based on its report that it has none.
+pub(crate) fn require_not_leaving(cluster: &Cluster) -> Result<(), Failure> {
     let view = cluster.view();
     match view.member(cluster.id).map(|member| member.state) {
         Some(MemberState::Active | MemberState::Joining) => Ok(()),
-        Some(MemberState::Leaving | MemberState::Dead) | None => {
-            Err(stale(format!("{} leaves the ring at epoch {}", cluster.id, view.epoch())))
-        }
+        Some(MemberState::Leaving | MemberState::Dead) | None => Err(stale(format!(
+            "{} is leaving the ring (epoch {}) and does not accept hints",
+            cluster.id,
+            view.epoch()
+        ))),
     }
 }
 
-/// A peer speaks of a view that is newer than ours: waits until we have it, but never for long and not past the deadline.
+/// Waits briefly, and never past the deadline, to fetch a newer view that `peer` has reported.
 pub(crate) async fn catch_up(cluster: &Cluster, peer: NodeId, epoch: Epoch, deadline: Instant) {
-    cluster.heard_epoch(peer, epoch);
+    cluster.on_peer_epoch(peer, epoch);
     wait_for(cluster, epoch, deadline).await;
 }
 
-/// The same, if somebody else has to say who knows that view.
+/// Like [`catch_up()`], for an epoch whose source has already been recorded.
 pub(crate) async fn wait_for(cluster: &Cluster, epoch: Epoch, deadline: Instant) {
-    let limit = deadline.min(cluster.clock.now() + CATCH_UP_LIMIT);
-    catch_up::reached(cluster, epoch, limit).await;
+    let limit = deadline.min(cluster.clock.now() + CATCH_UP_TIMEOUT);
+    catch_up::wait_for_epoch(cluster, epoch, limit).await;
 }
 
 fn stale(detail: String) -> Failure {

@@ -1,15 +1,15 @@
-//! The node's incarnation, and what is known about data loss since it started.
+//! The node's incarnation, and its knowledge of data loss since it started.
 //!
-//! `membership/startup` decides these by asking the peers; this module holds the result.
+//! `membership/startup` determines these by querying the peers; this module holds the result.
 
 use std::sync::{
     Arc,
     atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
 };
 
-use atoll_antientropy::{Actor, Standing};
+use atoll_antientropy::{Actor, ActorState};
 use atoll_ring::{NodeId, Partition};
-use atoll_wire::Start;
+use atoll_wire::NodeStart;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
@@ -17,144 +17,152 @@ use crate::{
     cluster::Cluster,
     config::UnverifiedStart,
     mutation::{self, Mutation},
-    replica::{leases::Leases, recovery::Recovery},
-    storage::{StoreError, Write, commit::Disk, meta, rows},
+    replica::{recovery::StartupRecovery, reservations::CounterReservations},
+    storage::{RowWrite, StoreError, commit::CommitQueue, meta, rows},
     threads::Scope,
 };
 
-/// What is known of a node's memory before it has asked anybody.
+/// The known history of a node's data directory before any peer has been contacted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Past {
-    /// It has never run: somebody says so. Believed unless a peer remembers otherwise.
+pub enum DiskHistory {
+    /// The operator declared that the node has never run. Trusted unless a peer remembers a start.
     None,
-    /// Nothing seems to be missing. Believed unless a peer knows of a later start.
-    Whole,
-    /// Something is missing, and what.
+    /// No data appears to be missing. Trusted unless a peer knows of a later start.
+    Intact,
+    /// Data is missing. Contains a description of the loss.
     Lost(String),
 }
 
-/// What a node knew of itself when it started.
-pub(crate) struct Began {
+/// The node's persistent state as read at startup.
+pub(crate) struct BootInfo {
     pub(crate) incarnation: u32,
     pub(crate) unclean_starts: u64,
-    /// Drawn for this start.
+    /// The random ID of this start.
     pub(crate) id: u64,
     /// The last start that the data directory has seen.
-    pub(crate) previous: Start,
-    /// The stored voter number, if it is still valid.
+    pub(crate) previous: NodeStart,
+    /// The stored voter ID, if it is still valid.
     pub(crate) voter: Option<u64>,
-    /// The peers named at the previous clean stop; see [`Recovery`].
+    /// The witnesses recorded at the previous clean stop; see [`StartupRecovery`].
     pub(crate) witnesses: Vec<NodeId>,
-    /// All dot counters of this process lie above this.
+    /// All dot counters of this process are greater than this.
     pub(crate) first_counter: u64,
-    /// The directory was made from a backup, and this is its first start. What is missing somebody has accepted.
+    /// True on the first start of a directory restored from a backup, whose data loss the operator
+    /// has accepted.
     pub(crate) is_restored: bool,
 }
 
-/// What a node needs to make events.
-pub(crate) struct Life {
+/// The actor and counter reservations with which a node creates events.
+pub(crate) struct IncarnationState {
     pub(crate) actor: Actor,
-    pub(crate) leases: Leases,
+    pub(crate) reservations: CounterReservations,
 }
 
 /// The identity under which this node creates events, and whether its data is complete.
 pub(crate) struct Lifecycle {
     cluster: Arc<Cluster>,
-    disk: Arc<Disk>,
-    /// Its incarnation when it started, and what was known then.
-    pub(crate) began: Began,
-    pub(crate) past: Past,
-    /// As whom it serves; nothing before it may.
-    life: RwLock<Option<Arc<Life>>>,
-    /// How many incarnations it has taken since it started.
+    disk: Arc<CommitQueue>,
+    /// The state that was read at startup.
+    pub(crate) boot_info: BootInfo,
+    pub(crate) disk_history: DiskHistory,
+    /// The current incarnation; `None` until the node is serving.
+    incarnation_state: RwLock<Option<Arc<IncarnationState>>>,
+    /// The number of incarnations generated since startup.
     renewals: AtomicU32,
-    /// It knows that it has lost something, and doubts what it holds.
-    has_lost: AtomicBool,
-    /// The number of this start.
+    /// True if the node has detected a data loss since startup.
+    has_lost_data: AtomicBool,
+    /// The sequence number of this start.
     start_number: AtomicU64,
-    pub(crate) recovery: Recovery,
-    /// What it waits for until then.
-    rising: Mutex<String>,
+    pub(crate) recovery: StartupRecovery,
+    /// A description of the current startup step.
+    startup_status: Mutex<String>,
 }
 
 impl Lifecycle {
     /// Creates the state of a node that does not serve yet.
     pub(crate) fn new(
         cluster: Arc<Cluster>,
-        disk: Arc<Disk>,
-        began: Began,
-        past: Past,
+        disk: Arc<CommitQueue>,
+        boot_info: BootInfo,
+        disk_history: DiskHistory,
         unverified_start: UnverifiedStart,
     ) -> Self {
         Lifecycle {
-            start_number: AtomicU64::new(began.previous.number.saturating_add(1)),
-            recovery: Recovery::new(cluster.clone(), unverified_start, began.witnesses.clone()),
+            start_number: AtomicU64::new(boot_info.previous.number.saturating_add(1)),
+            recovery: StartupRecovery::new(
+                cluster.clone(),
+                unverified_start,
+                boot_info.witnesses.clone(),
+            ),
             cluster,
             disk,
-            began,
-            past,
-            life: RwLock::default(),
+            boot_info,
+            disk_history,
+            incarnation_state: RwLock::default(),
             renewals: AtomicU32::new(0),
-            has_lost: AtomicBool::new(false),
-            rising: Mutex::new("starts".into()),
+            has_lost_data: AtomicBool::new(false),
+            startup_status: Mutex::new("initializing".into()),
         }
     }
 
-    /// Under which name it makes events; none before it may.
+    /// Returns the actor under which the node creates events, or `None` before it is serving.
     pub(crate) fn actor(&self) -> Option<Actor> {
-        self.life.read().as_ref().map(|life| life.actor)
+        self.incarnation_state.read().as_ref().map(|incarnation_state| incarnation_state.actor)
     }
 
-    /// Its present incarnation: before it serves, that of its last start.
+    /// Returns the current incarnation. Before the node is serving, this is the one from its
+    /// previous run.
     pub(crate) fn incarnation(&self) -> u32 {
-        self.actor().map_or(self.began.incarnation, |actor| actor.incarnation)
+        self.actor().map_or(self.boot_info.incarnation, |actor| actor.incarnation)
     }
 
-    /// An incarnation that this node never had.
+    /// Generates an incarnation that this node has never used.
     pub(crate) fn next_incarnation(&self) -> u32 {
         let renewals = self.renewals.fetch_add(1, Ordering::Relaxed);
-        let drawn = match renewals {
-            0 => self.began.id,
+        let random = match renewals {
+            0 => self.boot_info.id,
             _ => {
                 let more =
-                    [self.began.id.to_be_bytes(), u64::from(renewals).to_be_bytes()].concat();
+                    [self.boot_info.id.to_be_bytes(), u64::from(renewals).to_be_bytes()].concat();
                 let hash = blake3::hash(&more);
                 u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
             }
         };
-        let drawn = u32::try_from(drawn >> 32).expect("the upper half");
-        if drawn == 0 || drawn == self.incarnation() { drawn + 1 } else { drawn }
+        let random = u32::try_from(random >> 32).expect("the upper half fits in u32");
+        if random == 0 || random == self.incarnation() { random + 1 } else { random }
     }
 
-    /// Makes events under this name from now on.
-    pub(crate) fn go_on_as(&self, actor: Actor) -> Result<(), StoreError> {
+    /// Switches to creating events as the given actor.
+    pub(crate) fn set_actor(&self, actor: Actor) -> Result<(), StoreError> {
         Scope::Node.assert_held();
-        let leases = Leases::open(actor, self.began.first_counter, self.disk.clone())?;
-        *self.life.write() = Some(Arc::new(Life { actor, leases }));
+        let reservations =
+            CounterReservations::open(actor, self.boot_info.first_counter, self.disk.clone())?;
+        *self.incarnation_state.write() = Some(Arc::new(IncarnationState { actor, reservations }));
         Ok(())
     }
 
-    /// What it makes events with. It may be another one after an await.
-    pub(crate) fn life(&self) -> Arc<Life> {
-        let life = self.life.read();
-        life.clone().expect("nothing is asked of a node that does not serve")
+    /// Returns the current incarnation's state. It may have been replaced after any await.
+    pub(crate) fn incarnation_state(&self) -> Arc<IncarnationState> {
+        let incarnation_state = self.incarnation_state.read();
+        incarnation_state.clone().expect("the node is serving")
     }
 
-    /// What it may claim of a partition's keys. Its role there changes at most when the partition does; that an epoch
-    /// stands for the number of changes only means that some notes are not trusted that could be.
-    pub(crate) fn standing(&self, partition: Partition) -> Standing {
+    /// Returns the state that determines which dot notes are trusted in a partition. The node's
+    /// role changes only when the partition does, so the partition's epoch serves as the role
+    /// counter. At worst, this distrusts some valid notes.
+    pub(crate) fn actor_state(&self, partition: Partition) -> ActorState {
         let role_changes = match mutation::is_on(Mutation::TrustOtherRole) {
             true => 0,
             false => self.cluster.view().last_changed(partition).0,
         };
-        // Damage can bring back an older note, just as a crash can.
-        let unclean_starts = self.began.unclean_starts + self.disk.guard().damage_count();
-        Standing { actor: self.life().actor, unclean_starts, role_changes }
+        // Corruption can bring back an older note, just as a crash can.
+        let unclean_starts = self.boot_info.unclean_starts + self.disk.guard().damage_count();
+        ActorState { actor: self.incarnation_state().actor, unclean_starts, role_changes }
     }
 
     /// Returns the identity of this start.
-    pub(crate) fn start(&self) -> Start {
-        Start { number: self.start_number.load(Ordering::Relaxed), id: self.began.id }
+    pub(crate) fn start(&self) -> NodeStart {
+        NodeStart { number: self.start_number.load(Ordering::Relaxed), id: self.boot_info.id }
     }
 
     /// Raises the number of this start above one that a peer knows from a lost history.
@@ -162,53 +170,53 @@ impl Lifecycle {
         if self.start_number.fetch_max(known.saturating_add(1), Ordering::Relaxed) > known {
             return;
         }
-        let numbers = [self.start().number, self.began.id, self.began.first_counter];
-        self.disk.along(meta::write_numbers(Bytes::from_static(rows::START), &numbers));
+        let numbers = [self.start().number, self.boot_info.id, self.boot_info.first_counter];
+        self.disk.piggyback(meta::write_numbers(Bytes::from_static(rows::START), &numbers));
     }
 
-    /// It has found out that something is missing. What to write into the commit that says so.
-    pub(crate) fn note_loss(&self) -> Option<Write> {
-        self.has_lost.store(true, Ordering::Relaxed);
-        self.cluster.view_confirmation.forget()
+    /// Records a data loss. Returns the write, if any, to include in the commit that persists it.
+    pub(crate) fn record_data_loss(&self) -> Option<RowWrite> {
+        self.has_lost_data.store(true, Ordering::Relaxed);
+        self.cluster.view_confirmation.record_data_loss()
     }
 
-    /// Whether it has, since it started.
-    pub(crate) fn has_lost(&self) -> bool {
-        self.has_lost.load(Ordering::Relaxed)
+    /// Returns true if a data loss has been detected since startup.
+    pub(crate) fn has_lost_data(&self) -> bool {
+        self.has_lost_data.load(Ordering::Relaxed)
     }
 
-    /// Whether it knew that something is missing before it asked anybody.
+    /// Returns true if the data loss was known before any peer was contacted.
     pub(crate) fn knew_of_loss(&self) -> bool {
-        matches!(self.past, Past::Lost(_))
+        matches!(self.disk_history, DiskHistory::Lost(_))
     }
 
-    /// Which process this is.
+    /// Returns the random ID of this start.
     pub(crate) fn start_id(&self) -> u64 {
-        self.began.id
+        self.boot_info.id
     }
 
-    /// Says what it waits for before it serves.
-    pub(crate) fn note_rising(&self, what: &str) {
-        let mut rising = self.rising.lock();
-        if *rising != what {
-            tracing::info!(what, "starting");
-            what.clone_into(&mut rising);
+    /// Sets and logs the current startup step.
+    pub(crate) fn set_startup_status(&self, status: &str) {
+        let mut startup_status = self.startup_status.lock();
+        if *startup_status != status {
+            tracing::info!(status, "starting");
+            status.clone_into(&mut startup_status);
         }
     }
 
-    /// What it waits for before it serves; empty = it serves.
-    pub(crate) fn rising(&self) -> String {
+    /// Returns the current startup step, or an empty string once the node is serving.
+    pub(crate) fn startup_status(&self) -> String {
         match self.actor() {
             Some(_) => String::new(),
-            None => self.rising.lock().clone(),
+            None => self.startup_status.lock().clone(),
         }
     }
 
-    /// Whether its view is older than one that it once spoke of, for all that it knows: then it may take itself for the owner of
-    /// what has moved away.
+    /// Returns true if the view may be older than one that this node once acknowledged. It might
+    /// then consider itself the owner of partitions that have moved away.
     pub(crate) fn may_be_outdated(&self) -> bool {
         !self.cluster.view_confirmation.is_confirmed()
-            && (self.cluster.view_confirmation.is_forgetful()
+            && (self.cluster.view_confirmation.may_be_stale()
                 || !self.recovery.may_skip_unreachable())
             && !mutation::is_on(Mutation::TrustView)
     }

@@ -1,8 +1,9 @@
-//! Permissions of users: what the grants of the cluster ([`atoll_wire::access`]) let somebody do here.
+//! Checks user permissions against the cluster's grants ([`atoll_wire::access`]).
 //!
-//! Each request of a user passes here, so what was found is remembered until the grants change. Operators may do everything:
-//! who has the authority's key can always make one, so nobody can be shut out of a cluster for good. A refusal says which grant
-//! is missing, and comes before anything is looked up: it never tells whether a key exists.
+//! Every user request passes through here, so results are cached until the grants change. Operators
+//! may do everything, and the holder of the CA key can always issue an operator certificate, so a
+//! permanent lockout is impossible. A denial names the missing grant and precedes any lookup, so it
+//! never reveals whether a key exists.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,64 +11,68 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_transport::{Caller, Holder};
+use atoll_transport::{Caller, CertificateHolder};
 use atoll_wire::{
-    Access, AccessChange, BucketId, Certificates, Change, ErrorCode, Failure, Grant, Granted,
-    Revocation, Right, Role, Write, limits::RETIRED_BUCKETS_MAX,
+    AccessChange, AccessControl, BucketId, CertificateSelector, ErrorCode, Failure, Grant,
+    Privilege, RegistryChange, Revocation, Right, Role, WriteRequest, limits::RETIRED_BUCKETS_MAX,
 };
 use parking_lot::Mutex;
 
 use crate::{
     audit::AuditLog,
     mutation::{self, Mutation},
-    replica::buckets::Buckets,
+    replica::buckets::BucketCatalog,
 };
 
-/// So many answers are remembered; then all are forgotten. Each takes about 50 bytes.
-const REMEMBERED_MAX: usize = 1 << 14;
+/// Maximum number of cached results, about 50 bytes each. The cache is cleared when it is full.
+const CACHE_ENTRIES_MAX: usize = 1 << 14;
 
-/// Living buckets that one grant of `manage` may have. A cluster has room for about a thousand
-/// ([`atoll_wire::limits::BUCKETS_MAX`]), so nobody but an operator may use up more than an eighth.
+/// Maximum number of active buckets under one `manage` grant. A cluster holds about a thousand
+/// ([`atoll_wire::limits::BUCKETS_MAX`]), so only operators can use more than an eighth.
 const BUCKETS_PER_GRANT_MAX: usize = 128;
 
-/// Checks the permissions of users, and records refusals in the audit log.
+/// Checks the permissions of users, and records denials in the audit log.
 pub(crate) struct Permissions {
-    buckets: Arc<Buckets>,
-    /// What users may do with buckets, as far as it was asked for since the grants changed.
-    remembered: Mutex<Remembered>,
+    buckets: Arc<BucketCatalog>,
+    /// The users' rights to buckets, as looked up since the grants last changed.
+    cache: Mutex<RightsCache>,
     /// The names and serial numbers of the certificates that have connected since the start.
-    connected: Mutex<BTreeSet<Certificates>>,
+    connected: Mutex<BTreeSet<CertificateSelector>>,
     /// Set only if the node runs as its own process.
     audit: OnceLock<AuditLog>,
 }
 
 impl Permissions {
-    pub(crate) fn new(buckets: Arc<Buckets>) -> Self {
-        let (remembered, connected) = Default::default();
-        Permissions { buckets, remembered, connected, audit: OnceLock::new() }
+    pub(crate) fn new(buckets: Arc<BucketCatalog>) -> Self {
+        let (cache, connected) = Default::default();
+        Permissions { buckets, cache, connected, audit: OnceLock::new() }
     }
 
-    /// Remembers a certificate, so that revoking it is not taken for a typo.
-    pub(crate) fn note_connected(&self, who: &Holder) {
+    /// Records a certificate, so that revoking it is not mistaken for a typo.
+    pub(crate) fn note_connected(&self, holder: &CertificateHolder) {
         let mut connected = self.connected.lock();
-        if connected.len() < REMEMBERED_MAX {
-            connected.insert(Certificates::One(who.serial));
-            connected
-                .extend(who.names().filter_map(|name| name.parse().map(Certificates::Of).ok()));
+        if connected.len() < CACHE_ENTRIES_MAX {
+            connected.insert(CertificateSelector::BySerial(holder.serial));
+            connected.extend(
+                holder
+                    .names()
+                    .filter_map(|name| name.parse().map(CertificateSelector::ByName).ok()),
+            );
         }
     }
 
     /// Returns true if these certificates have connected, or occur in a grant or a revocation.
-    fn knows(&self, certificates: &Certificates) -> bool {
+    fn knows(&self, certificates: &CertificateSelector) -> bool {
         let access = self.buckets.access().borrow().clone();
-        let names_it = |grant: &Grant| Certificates::Of(grant.to.clone()) == *certificates;
+        let names_it =
+            |grant: &Grant| CertificateSelector::ByName(grant.grantee.clone()) == *certificates;
         self.connected.lock().contains(certificates)
             || access.grants().chain(access.removed_grants()).any(names_it)
             || access.revoked().any(|(revoked, _)| revoked == *certificates)
     }
 
     /// Refuses users while the grants and revocations on this node may be out of date.
-    fn check_current(&self, access: &Access) -> Result<(), Failure> {
+    fn check_current(&self, access: &AccessControl) -> Result<(), Failure> {
         if access.is_suspended() && !mutation::is_on(Mutation::IgnoreSuspension) {
             let detail = "access is suspended because the cluster was restored from a backup; an \
                           operator must review the grants and run: atoll cluster grants --confirm";
@@ -76,14 +81,14 @@ impl Permissions {
         if self.buckets.is_access_stale() {
             let detail = "this node has lost data and serves users only after another node has \
                           sent it the current grants and revocations";
-            let failure = Failure::refused(ErrorCode::Rising, detail);
+            let failure = Failure::refused(ErrorCode::Starting, detail);
             return Err(Failure { retry_after_ms: 1000, ..failure });
         }
         Ok(())
     }
 
-    /// Notes what operators do, and who is refused, from now on.
-    pub(crate) fn audit_in(&self, log: AuditLog) {
+    /// Records operator actions and denied requests in the given audit log from now on.
+    pub(crate) fn set_audit_log(&self, log: AuditLog) {
         let _ = self.audit.set(log);
     }
 
@@ -91,17 +96,17 @@ impl Permissions {
         self.audit.get()
     }
 
-    /// Somebody may not do something.
-    pub(crate) fn note_refused(&self, caller: &Caller, what: &str, refusal: &Failure) {
+    /// Records a denied request in the audit log.
+    pub(crate) fn audit_denial(&self, caller: &Caller, action: &str, refusal: &Failure) {
         if let Some(log) = self.audit() {
-            log.refused(&caller.holder, caller.address, what, &refusal.detail);
+            log.record_rejection(&caller.holder, caller.address, action, &refusal.detail);
         }
     }
 }
 
 #[derive(Default)]
-struct Remembered {
-    by: Arc<Access>,
+struct RightsCache {
+    access: Arc<AccessControl>,
     rights: BTreeMap<(u128, BucketId), Option<Right>>,
 }
 
@@ -119,124 +124,129 @@ pub(crate) fn check_certificate(permissions: &Permissions, caller: &Caller) -> R
     Err(Failure::refused(ErrorCode::NotPermitted, detail))
 }
 
-/// Whether this user may do this with a bucket. Nodes act for users whom others have let in.
-pub(crate) fn may(
+/// Checks that the caller has a right to a bucket. Nodes always pass, since they act for users that
+/// another node has already authorized.
+pub(crate) fn check_right(
     permissions: &Permissions,
     caller: &Caller,
     right: Right,
     bucket: BucketId,
 ) -> Result<(), Failure> {
-    let who = &caller.holder;
-    if who.roles.contains(Role::Operator) || who.roles.contains(Role::Node) {
+    let holder = &caller.holder;
+    if holder.roles.contains(Role::Operator) || holder.roles.contains(Role::Node) {
         return Ok(());
     }
     let access = permissions.buckets.access().borrow().clone();
     permissions.check_current(&access)?;
-    let mut remembered = permissions.remembered.lock();
-    if !Arc::ptr_eq(&remembered.by, &access) || remembered.rights.len() >= REMEMBERED_MAX {
-        *remembered = Remembered { by: access.clone(), rights: BTreeMap::new() };
+    let mut cache = permissions.cache.lock();
+    if !Arc::ptr_eq(&cache.access, &access) || cache.rights.len() >= CACHE_ENTRIES_MAX {
+        *cache = RightsCache { access: access.clone(), rights: BTreeMap::new() };
     }
-    if remembered.rights.get(&(who.id, bucket)).is_some_and(|held| *held >= Some(right)) {
-        return Ok(()); // nearly always
+    if cache.rights.get(&(holder.id, bucket)).is_some_and(|held| *held >= Some(right)) {
+        return Ok(()); // The common case.
     }
-    let Some(entry) = permissions.buckets.known(bucket) else {
+    let Some(entry) = permissions.buckets.entry(bucket) else {
         // Refused here, because the bucket may become known before the request runs.
-        permissions.buckets.living(bucket)?;
-        drop(remembered);
-        return may(permissions, caller, right, bucket);
+        permissions.buckets.active(bucket)?;
+        drop(cache);
+        return check_right(permissions, caller, right, bucket);
     };
     let name = entry.definition.name.as_str();
-    let held = access.right(&who.name, name);
-    remembered.rights.insert((who.id, bucket), held);
-    if held >= Some(right) { Ok(()) } else { Err(missing(permissions, caller, right, name)) }
+    let held = access.right(&holder.name, name);
+    cache.rights.insert((holder.id, bucket), held);
+    if held >= Some(right) { Ok(()) } else { Err(missing_grant(permissions, caller, right, name)) }
 }
 
-/// The same change, with whose it is. Only nodes are believed what they say of that.
-pub(crate) fn of_user(caller: &Caller, asked: Write) -> Write {
+/// Sets the write's user to the caller. Only nodes are trusted to specify another user.
+pub(crate) fn with_user(caller: &Caller, request: WriteRequest) -> WriteRequest {
     match caller.holder.roles.contains(Role::Node) {
-        true => asked,
-        false => Write { user: caller.holder.id, ..asked },
+        true => request,
+        false => WriteRequest { user: caller.holder.id, ..request },
     }
 }
 
-/// Whether this user may make this change of buckets.
-pub(crate) fn may_change(
+/// Checks that the caller may make this change to buckets or access.
+pub(crate) fn check_bucket_change(
     permissions: &Permissions,
     caller: &Caller,
-    change: &Change,
+    change: &RegistryChange,
     me: NodeId,
 ) -> Result<(), Failure> {
     check_certificate(permissions, caller)?;
-    let who = &caller.holder;
+    let holder = &caller.holder;
     match change {
-        Change::Join => Ok(()),
-        Change::Alter(bucket, _) | Change::Drop(bucket) => {
-            may(permissions, caller, Right::Manage, *bucket)
+        RegistryChange::Join => Ok(()),
+        RegistryChange::Alter(bucket, _) | RegistryChange::Drop(bucket) => {
+            check_right(permissions, caller, Right::Manage, *bucket)
         }
-        Change::Create(_) if who.roles.contains(Role::Operator) => Ok(()),
-        Change::Create(wanted) => {
+        RegistryChange::Create(_) if holder.roles.contains(Role::Operator) => Ok(()),
+        RegistryChange::Create(wanted) => {
             let registry = permissions.buckets.registry();
             let (access, name) = (registry.access(), wanted.name.as_str());
             permissions.check_current(access)?;
-            if access.right(&who.name, name).is_some() && registry.resolve(name).is_ok() {
-                return Ok(()); // nothing is made: it is there as wanted, or that is the answer
+            if access.right(&holder.name, name).is_some() && registry.resolve(name).is_ok() {
+                // Nothing is created: the bucket already exists, as requested or in conflict.
+                return Ok(());
             }
-            // ids of dropped buckets stay for ever, and the second half of their room is for operators
+            // IDs of dropped buckets are retained permanently; the second half of that capacity is
+            // reserved for operators.
             let is_crowded = registry.retired().len() >= RETIRED_BUCKETS_MAX / 2;
-            let made = |grant: &Grant| match &grant.what {
-                Granted::Right(_, buckets) => {
+            let bucket_count = |grant: &Grant| match &grant.privilege {
+                Privilege::Right(_, buckets) => {
                     let counted =
                         registry.entries().filter(|(_, entry)| !entry.dropped || is_crowded);
                     let names = counted.map(|(_, entry)| &entry.definition.name);
-                    names.filter(|name| buckets.covers(name.as_str())).count()
+                    names.filter(|name| buckets.matches(name.as_str())).count()
                 }
-                Granted::Role(_) => 0,
+                Privilege::Role(_) => 0,
             };
-            let reasons = access.reasons(&who.name, name);
+            let reasons = access.matching_grants(&holder.name, name);
             let fewest = reasons.filter(|(right, _)| *right == Right::Manage);
-            match fewest.map(|(_, grant)| made(grant)).min() {
-                None => Err(missing(permissions, caller, Right::Manage, name)),
-                Some(made) if made >= BUCKETS_PER_GRANT_MAX => {
+            match fewest.map(|(_, grant)| bucket_count(grant)).min() {
+                None => Err(missing_grant(permissions, caller, Right::Manage, name)),
+                Some(bucket_count) if bucket_count >= BUCKETS_PER_GRANT_MAX => {
                     let detail = format!(
-                        "the grant by which {} may make `{name}` has {made} buckets, and no grant may have more \
-                         than {BUCKETS_PER_GRANT_MAX}; use one of them, or ask an operator to create it",
-                        who.name
+                        "{} cannot create bucket `{name}`: the grant already covers \
+                             {bucket_count} buckets (limit {BUCKETS_PER_GRANT_MAX}); use an \
+                             existing bucket, or ask an operator to create it",
+                        holder.name
                     );
                     Err(Failure::refused(ErrorCode::TooManyBuckets, detail))
                 }
                 Some(_) => Ok(()),
             }
         }
-        Change::Access(AccessChange::Revoke(revocation)) => {
-            check_revocation(permissions, who, revocation, me)
+        RegistryChange::Access(AccessChange::Revoke(revocation)) => {
+            check_revocation(permissions, holder, revocation, me)
                 .map_err(|detail| Failure::refused(ErrorCode::BadGrant, detail))
         }
-        Change::Access(_) => Ok(()),
+        RegistryChange::Access(_) => Ok(()),
     }
 }
 
 /// Refuses a revocation that would lock out the operator or this node, or is probably a typo.
 fn check_revocation(
     permissions: &Permissions,
-    who: &Holder,
+    holder: &CertificateHolder,
     revocation: &Revocation,
     me: NodeId,
 ) -> Result<(), String> {
     let certificates = &revocation.certificates;
     let is_own = match certificates {
-        Certificates::Of(user) => who.names().any(|name| name == user.as_str()),
-        Certificates::One(serial) => *serial == who.serial,
+        CertificateSelector::ByName(user) => holder.names().any(|name| name == user.as_str()),
+        CertificateSelector::BySerial(serial) => *serial == holder.serial,
     };
     if is_own {
         return Err(format!(
-            "that is the certificate with which you ask ({}): it could revoke nothing more. Ask with another operator's",
-            who.name
+            "cannot revoke the certificate used for this request ({}): you would lose \
+                 access; use another operator's certificate",
+            holder.name
         ));
     }
     if certificates.to_string() == me.to_string() {
         return Err(format!(
-            "{me} cannot revoke its own certificates; ask another node, or remove it: atoll \
-             cluster leave {me}"
+            "{me} cannot revoke its own certificates; send the request to another node, or \
+                 remove it: atoll cluster leave {me}"
         ));
     }
     if revocation.only_if_known && !permissions.knows(certificates) {
@@ -245,18 +255,24 @@ fn check_revocation(
     Ok(())
 }
 
-fn missing(permissions: &Permissions, caller: &Caller, right: Right, bucket: &str) -> Failure {
+fn missing_grant(
+    permissions: &Permissions,
+    caller: &Caller,
+    right: Right,
+    bucket: &str,
+) -> Failure {
     let name = &caller.holder.name;
-    // whoever made the bucket chose its name, and an operator will copy this
+    // Quote the name for the shell: a user chose it, and an operator will copy this command.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    let word = match bucket.bytes().all(is_plain) && !bucket.starts_with('-') {
+    let quoted = match bucket.bytes().all(is_plain) && !bucket.starts_with('-') {
         true => bucket.to_owned(),
         false => format!("'{}'", bucket.replace('\'', r"'\''")),
     };
     let detail = format!(
-        "{name} may not {right} the bucket `{bucket}`; an operator can allow it: atoll cluster grant {name} {right} {word}"
+        "{name} may not {right} the bucket `{bucket}`; an operator can allow it: atoll \
+             cluster grant {name} {right} {quoted}"
     );
     let refusal = Failure::refused(ErrorCode::NotPermitted, detail);
-    permissions.note_refused(caller, right.word(), &refusal);
+    permissions.audit_denial(caller, right.as_str(), &refusal);
     refusal
 }

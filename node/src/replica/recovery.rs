@@ -1,21 +1,23 @@
-//! Recovery after a start: the owners with which this replica has yet to synchronize.
+//! Recovery after a start: tracks the owners with which this replica has yet to synchronize.
 //!
-//! A node cannot tell whether its disk was rolled back, so it assumes that at every start. It counts
-//! towards strong and strict quorums of a partition only after it has synchronized with enough other
-//! owners to meet every quorum that it may have been part of. This is the recovery protocol of
-//! Viewstamped Replication (Liskov and Cowling, 2012), with the disk as a cache. It tolerates one
-//! rolled-back replica per partition, so a peer that is recovering itself is a valid source.
+//! A node cannot detect whether its disk was rolled back, so it assumes a rollback at every start.
+//! It counts toward strong and strict quorums of a partition only after it has synchronized with
+//! enough other owners to intersect every quorum that it may have been part of. This is the
+//! recovery protocol of Viewstamped Replication (Liskov and Cowling, 2012), with the disk as a
+//! cache. It tolerates one rolled-back replica per partition, so a peer that is itself recovering
+//! is a valid source.
 //!
-//! Synchronizing with a peer has two steps. `membership/startup` announces the start, which moves the
-//! peer's [restart fence](crate::cluster::restart_fence) and returns its promises. Then
+//! Synchronizing with a peer has two steps. `membership/startup` announces the start, which moves
+//! the peer's [restart fence](crate::cluster::restart_fence) and returns its promises. Then
 //! `repair/exchange` fetches the records that differ.
 //!
-//! A node that waits has one shortcut, for strong keys. At a clean stop it names the peers that are
-//! up as *witnesses*. The directory then holds all of its votes, and no later process can vote
-//! without contacting a witness. If no witness knows of a later start, nothing was rolled back.
+//! With `unverified_start = "wait"` there is one shortcut, for strong keys. At a clean stop the
+//! node records the peers that are up as *witnesses*. The directory then holds all of its votes,
+//! and no later process can vote without contacting a witness. If no witness knows of a later
+//! start, nothing was rolled back.
 //!
-//! The other state is in memory only. Data loss that the node knows of is tracked durably by
-//! [`super::doubt`], in addition and regardless of [`UnverifiedStart`].
+//! All other state is in memory only. Detected data loss is additionally tracked on disk by
+//! [`super::unverified`], regardless of [`UnverifiedStart`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,8 +27,8 @@ use std::{
     },
 };
 
-use atoll_ring::{Epoch, NodeId, Owners, Partition, View};
-use atoll_wire::Doubt;
+use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, View};
+use atoll_wire::RecoveryStatus;
 use parking_lot::Mutex;
 
 use crate::{
@@ -36,43 +38,45 @@ use crate::{
 };
 
 /// The progress of this node's recovery.
-pub(crate) struct Recovery {
+pub(crate) struct StartupRecovery {
     cluster: Arc<Cluster>,
     mode: UnverifiedStart,
-    /// The witnesses that the previous process named; empty unless it stopped cleanly.
+    /// The witnesses recorded by the previous process; empty unless it stopped cleanly.
     witnesses: Vec<NodeId>,
-    partitions: Mutex<BTreeMap<Partition, Pending>>,
-    /// `partitions` is empty. Spares requests the lock.
+    partitions: Mutex<BTreeMap<Partition, PartitionRecovery>>,
+    /// True if `partitions` is empty. Lets requests skip the lock.
     is_complete: AtomicBool,
-    /// An operator has told the node not to wait.
+    /// True if an operator has instructed the node not to wait.
     is_loss_accepted: AtomicBool,
 }
 
 /// The recovery of one partition.
-struct Pending {
+struct PartitionRecovery {
     /// The owners with which the replica has not synchronized.
     owners: BTreeSet<NodeId>,
-    /// These owners were unreachable, and the replica counts without them.
+    /// True if these owners were unreachable and the replica counts without them.
     is_waived: bool,
 }
 
-impl Pending {
+impl PartitionRecovery {
     /// Returns the initial state; `None` if the node has nothing to recover in this partition.
-    fn of(view: &View, me: NodeId, partition: Partition) -> Option<Pending> {
+    fn for_partition(view: &View, me: NodeId, partition: Partition) -> Option<PartitionRecovery> {
         // During a move every quorum includes one of the old owners. A joining owner therefore
         // starts its recovery when the move ends.
-        let (Owners::One(old) | Owners::Joint { old, .. }) = view.owners(partition);
-        let mut owners: BTreeSet<NodeId> = view.living(Owners::One(old)).into_iter().collect();
+        let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) =
+            view.owners(partition);
+        let mut owners: BTreeSet<NodeId> =
+            view.live_owners(PartitionOwners::One(old)).into_iter().collect();
         let is_joining = !owners.remove(&me);
         if is_joining {
             owners.clear();
         }
         let is_needed = view.owners(partition).contains(me) && (is_joining || !owners.is_empty());
-        is_needed.then_some(Pending { owners, is_waived: false })
+        is_needed.then_some(PartitionRecovery { owners, is_waived: false })
     }
 }
 
-impl Recovery {
+impl StartupRecovery {
     /// Starts the recovery of every partition that the node owns.
     pub(crate) fn new(
         cluster: Arc<Cluster>,
@@ -80,9 +84,11 @@ impl Recovery {
         witnesses: Vec<NodeId>,
     ) -> Self {
         let view = cluster.view();
-        let pending = |partition| Some((partition, Pending::of(&view, cluster.id, partition)?));
+        let pending = |partition| {
+            Some((partition, PartitionRecovery::for_partition(&view, cluster.id, partition)?))
+        };
         let partitions: BTreeMap<_, _> = view.partitions().all().filter_map(pending).collect();
-        Recovery {
+        StartupRecovery {
             is_complete: partitions.is_empty().into(),
             partitions: Mutex::new(partitions),
             is_loss_accepted: false.into(),
@@ -92,7 +98,7 @@ impl Recovery {
         }
     }
 
-    fn update(&self, change: impl FnOnce(&mut BTreeMap<Partition, Pending>)) {
+    fn update(&self, change: impl FnOnce(&mut BTreeMap<Partition, PartitionRecovery>)) {
         let mut partitions = self.partitions.lock();
         change(&mut partitions);
         self.is_complete.store(partitions.is_empty(), Ordering::Release);
@@ -103,33 +109,33 @@ impl Recovery {
         self.mode == UnverifiedStart::Wait
     }
 
-    /// Returns true if all witnesses have acknowledged this start. One that knew of a later start
-    /// has made the loss a known one.
-    fn has_heard_witnesses(&self) -> bool {
-        let is_heard = |witness: &NodeId| {
+    /// Returns true if all witnesses have acknowledged this start. If one knew of a later start,
+    /// the data loss has been detected and is handled separately.
+    fn has_witness_acks(&self) -> bool {
+        let has_acknowledged = |witness: &NodeId| {
             self.cluster.starts.is_acknowledged_by(*witness)
                 || mutation::is_on(Mutation::SkipWitnesses)
         };
-        self.waits() && !self.witnesses.is_empty() && self.witnesses.iter().all(is_heard)
+        self.waits() && !self.witnesses.is_empty() && self.witnesses.iter().all(has_acknowledged)
     }
 
     /// Returns true if the witnesses prove that no vote on a strong key with these owners was lost.
     /// They must form a majority with this node, so that any recovery includes one of them.
-    pub(crate) fn is_witnessed(&self, owners: Owners<'_>) -> bool {
+    pub(crate) fn is_witnessed(&self, owners: PartitionOwners<'_>) -> bool {
         let is_witness =
             |owner: &&NodeId| **owner == self.cluster.id || self.witnesses.contains(owner);
-        self.has_heard_witnesses()
+        self.has_witness_acks()
             && owners.sets().iter().all(|set| 2 * set.iter().filter(is_witness).count() > set.len())
     }
 
-    /// Returns the witnesses to name at a clean stop; none if this process is unverified itself.
+    /// Returns the witnesses to record at a clean stop; none if this process is itself unverified.
     pub(crate) fn next_witnesses(&self) -> Vec<NodeId> {
         let mut peers = match self.waits()
             && self.is_complete()
             && self.cluster.view_confirmation.is_confirmed()
         {
             true => self.cluster.others(),
-            false if self.has_heard_witnesses() => self.witnesses.clone(),
+            false if self.has_witness_acks() => self.witnesses.clone(),
             false => Vec::new(),
         };
         peers.retain(|peer| self.cluster.failure_detector.is_up(*peer));
@@ -147,11 +153,15 @@ impl Recovery {
         self.mode == UnverifiedStart::Serve || self.is_loss_accepted.load(Ordering::Relaxed)
     }
 
-    /// Returns [`Doubt::No`], [`Doubt::Partial`] or [`Doubt::Unheard`] for the keys of a partition
-    /// that have these owners.
-    pub(crate) fn doubt(&self, partition: Partition, owners: Owners<'_>) -> Doubt {
+    /// Returns the recovery status (verified, partial or unconfirmed) of a partition's keys that
+    /// have these owners.
+    pub(crate) fn status(
+        &self,
+        partition: Partition,
+        owners: PartitionOwners<'_>,
+    ) -> RecoveryStatus {
         let partitions = self.partitions.lock();
-        let Some(pending) = partitions.get(&partition) else { return Doubt::No };
+        let Some(pending) = partitions.get(&partition) else { return RecoveryStatus::Verified };
         let (missing, mut done): (Vec<_>, Vec<_>) =
             owners.all().into_iter().partition(|owner| pending.owners.contains(owner));
         done.retain(|owner| *owner != self.cluster.id);
@@ -160,11 +170,11 @@ impl Recovery {
             || mutation::is_on(Mutation::SkipRecovery)
             || (mutation::is_on(Mutation::RecoverFromOne) && !done.is_empty())
         {
-            return Doubt::No;
+            return RecoveryStatus::Verified;
         }
-        let mut quorum = atoll_paxos::Recovery::of(self.cluster.id, owners);
+        let mut quorum = atoll_paxos::AcceptorRecovery::new(self.cluster.id, owners);
         done.into_iter().for_each(|owner| quorum.copied(owner));
-        if quorum.is_over() { Doubt::Partial } else { Doubt::Unheard }
+        if quorum.is_complete() { RecoveryStatus::Partial } else { RecoveryStatus::Unconfirmed }
     }
 
     /// Returns true if the node has synchronized every partition with all other owners.
@@ -239,7 +249,9 @@ impl Recovery {
             for partition in next.partitions().all() {
                 let previous = partitions.remove(&partition);
                 let has_changed = before.last_changed(partition) != next.last_changed(partition);
-                let Some(mut pending) = Pending::of(next, self.cluster.id, partition) else {
+                let Some(mut pending) =
+                    PartitionRecovery::for_partition(next, self.cluster.id, partition)
+                else {
                     continue;
                 };
                 match previous {
@@ -266,7 +278,8 @@ impl Recovery {
             self.partitions.lock().iter().map(|(at, it)| (*at, it.owners.clone())).collect();
         let blocked = pending.into_iter().filter(|(partition, _)| {
             let owners = view.owners(*partition);
-            (1..=owners.most()).any(|n| self.doubt(*partition, owners.first(n)) == Doubt::Unheard)
+            (1..=owners.max_len())
+                .any(|n| self.status(*partition, owners.first(n)) == RecoveryStatus::Unconfirmed)
         });
         let owners = blocked.flat_map(|(_, owners)| owners);
         owners.filter(|owner| self.cluster.failure_detector.is_unreachable(*owner)).collect()
@@ -278,12 +291,12 @@ impl Recovery {
         let missing: Vec<String> = self.waits_for().iter().map(NodeId::to_string).collect();
         match missing.join(", ") {
             none if none.is_empty() => {
-                format!("{me} has not synchronized with the other replicas since its start")
+                format!("{me} has not synchronized with the other replicas since it started")
             }
             missing => format!(
-                "{me} has restarted and waits for {missing} to verify its data; start {missing}, \
-                 or run `atoll repair run --accept-loss` and, if the loss is permanent, `atoll \
-                 cluster leave --dead`"
+                "{me} has restarted and is waiting for {missing} to verify its data; start \
+                     {missing}, or run `atoll repair run --accept-loss` and, if the loss is \
+                     permanent, `atoll cluster leave --dead`"
             ),
         }
     }

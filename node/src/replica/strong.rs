@@ -2,48 +2,48 @@
 //! [`crate::strong`].
 //!
 //! ```text
-//!   owner.rs     what an owner accepts, promises and reports
-//!   moves.rs     which owner copies from which while a partition moves
-//!   revision_floor.rs  when revisions skip ahead, so that none is reused after data loss
-//!   steps.rs     the highest step and round that this node has seen
-//!   watches.rs   the keys on which clients wait for a change
+//!   owner.rs          accepting, promising and reporting records
+//!   moves.rs          the sources from which owners copy while a partition moves
+//!   min_revision.rs   raising the minimum revision, so that none is reused after data loss
+//!   steps.rs          the highest step and round that detect node has seen
+//!   watches.rs        the keys on which clients wait for a change
 //! ```
 
-use atoll_antientropy::{Agreed, Kind, State};
-use atoll_paxos::{Glance, Record, Stamp, Stamped};
+use atoll_antientropy::{CrdtState, Kind, PaxosRecord};
+use atoll_paxos::{RecordHeader, RegisterRecord, Stamp, Stamped};
 use atoll_ring::Partition;
 use atoll_wire::{BucketId, ErrorCode, Failure};
 use bytes::Bytes;
 
 use crate::{
-    replica::{LocalReplica, buckets::of_row},
+    replica::{LocalReplica, buckets::bucket_of_row},
     storage::rows,
 };
 
+pub(crate) mod min_revision;
 pub(crate) mod moves;
 pub(crate) mod owner;
-pub(crate) mod revision_floor;
 pub(crate) mod steps;
 pub(crate) mod watches;
 
-/// A record as owners keep it and pass it on.
+/// A Paxos record in the form in which owners store and exchange it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Kept(pub(crate) State);
+pub(crate) struct StrongState(pub(crate) CrdtState);
 
-impl Stamped for Kept {
+impl Stamped for StrongState {
     fn stamp(&self) -> Stamp {
-        self.0.agreed().map_or_else(Stamp::default, |agreed| Stamp::from_bytes(&agreed.stamp))
+        self.0.paxos_record().map_or_else(Stamp::default, |agreed| Stamp::from_bytes(&agreed.stamp))
     }
 }
 
-impl Kept {
-    /// What an owner has that has accepted nothing.
-    pub(crate) fn nothing() -> Kept {
-        Kept::of(&Record::default())
+impl StrongState {
+    /// Returns the state of an owner that has accepted nothing.
+    pub(crate) fn empty() -> StrongState {
+        StrongState::from_record(&RegisterRecord::default())
     }
 
-    pub(crate) fn of(record: &Record) -> Kept {
-        Kept(State::of_agreed(Agreed {
+    pub(crate) fn from_record(record: &RegisterRecord) -> StrongState {
+        StrongState(CrdtState::from_paxos_record(PaxosRecord {
             stamp: record.stamp.to_bytes(),
             revision: record.revision,
             value: record.value.clone(),
@@ -51,59 +51,64 @@ impl Kept {
         }))
     }
 
-    /// With all that it remembers.
-    pub(crate) fn record(&self) -> Result<Record, Failure> {
-        let Some(Agreed { stamp, revision, value, operations }) = self.0.agreed() else {
-            return Ok(Record::default());
+    /// Decodes the full record, including its operation history.
+    pub(crate) fn record(&self) -> Result<RegisterRecord, Failure> {
+        let Some(PaxosRecord { stamp, revision, value, operations }) = self.0.paxos_record() else {
+            return Ok(RegisterRecord::default());
         };
         let stamp = Stamp::from_bytes(stamp);
-        Record::of_parts(stamp, *revision, value.clone(), operations).ok_or_else(|| {
+        RegisterRecord::from_parts(stamp, *revision, value.clone(), operations).ok_or_else(|| {
             Failure::refused(
                 ErrorCode::Internal,
-                "what an owner remembers of the key makes no sense",
+                "the stored operation history of the strong key is malformed",
             )
         })
     }
 
     pub(crate) fn revision(&self) -> u64 {
-        self.0.agreed().map_or(0, |agreed| agreed.revision)
+        self.0.paxos_record().map_or(0, |agreed| agreed.revision)
     }
 
-    /// What else a reader has to know.
-    pub(crate) fn glance(&self) -> Glance {
-        self.0.agreed().map_or_else(Glance::default, |agreed| Record::glance(&agreed.operations))
+    /// Returns the record's header, which a reader needs in addition to the value.
+    pub(crate) fn header(&self) -> RecordHeader {
+        self.0
+            .paxos_record()
+            .map_or_else(RecordHeader::default, |agreed| RegisterRecord::header(&agreed.operations))
     }
 }
 
-/// Whether a bucket's keys are strong.
+/// Returns true if the bucket is strong.
 pub(crate) fn is_strong(replica: &LocalReplica, bucket: BucketId) -> bool {
     replica.buckets.any_strong() && replica.kind_of(bucket) == Some(Kind::Strong)
 }
 
-/// Whether this is the row of a strong key of which the node's word does not count: it has lost its memory, and has
-/// heard too few others since.
-pub(crate) fn has_no_word(replica: &LocalReplica, row: &Bytes) -> bool {
-    if !is_strong(replica, of_row(row)) {
+/// Returns true if this node must not vote on the given strong key. After data loss, a node may
+/// vote again only when it has synchronized with enough other replicas.
+pub(crate) fn is_barred_from_voting(replica: &LocalReplica, row: &Bytes) -> bool {
+    if !is_strong(replica, bucket_of_row(row)) {
         return false;
     }
     let Some(partition) = rows::partition_of_data(row) else { return true };
-    let copies = replica.buckets.copies(of_row(row));
-    !replica.doubt.has_heard_enough(
+    let copies = replica.buckets.copies(bucket_of_row(row));
+    !replica.unverified.has_enough_confirmations(
         replica.cluster.id,
         partition,
         replica.cluster.view().owners(partition).first(copies),
     )
 }
 
-/// The partitions of which this node has forgotten what was agreed on about strong keys, and has heard too few others since. It confirms nothing of
-/// them: two that have forgotten the same would take each other for a witness.
-pub(crate) fn forgotten(replica: &LocalReplica) -> impl Iterator<Item = Partition> {
-    let (unheard, view, me) = (replica.doubt.unheard(), replica.cluster.view(), replica.cluster.id);
-    let copies = if unheard.is_empty() { Vec::new() } else { moves::copies(replica) };
-    unheard.into_iter().filter(move |partition| {
+/// Returns the partitions whose strong keys this node has lost and not yet recovered from enough
+/// other owners. It confirms nothing for them, because two nodes that lost the same data would
+/// otherwise confirm each other.
+pub(crate) fn unrecovered_partitions(replica: &LocalReplica) -> impl Iterator<Item = Partition> {
+    let (unconfirmed, view, me) =
+        (replica.unverified.unconfirmed(), replica.cluster.view(), replica.cluster.id);
+    let copies = if unconfirmed.is_empty() { Vec::new() } else { moves::copies(replica) };
+    unconfirmed.into_iter().filter(move |partition| {
         copies.iter().any(|n| {
             let owners = view.owners(*partition).first(*n);
-            owners.contains(me) && !replica.doubt.has_heard_enough(me, *partition, owners)
+            owners.contains(me)
+                && !replica.unverified.has_enough_confirmations(me, *partition, owners)
         })
     })
 }

@@ -1,16 +1,18 @@
-//! The Merkle trees of the partitions this node owns, in memory.
+//! The in-memory Merkle trees of the partitions that this node owns.
 //!
-//! A partition has one tree per N of its buckets, because two owners hold the same only of buckets that are kept by both:
-//! the third owner holds nothing of a bucket with N = 2. Which trees two nodes share follows from the view alone
-//! ([`Trees::shared`]), so both compare the same ones whatever buckets they have heard of. A bucket whose N is more than a
-//! partition has owners is in the tree of all owners. A tree without a row takes no memory.
+//! A partition has one tree per replication factor N, because two owners share only the buckets
+//! that both store: the third owner has nothing of a bucket with N = 2. The trees that two nodes
+//! share follow from the view alone ([`MerkleTrees::shared`]), so both compare the same ones
+//! regardless of which buckets they know. A bucket whose N exceeds the number of owners is in the
+//! tree of all owners. An empty tree uses no memory.
 //!
-//! They say what the rows of [`Space::Digests`] say, queued rows included: whoever queues a record tells the trees in the
-//! same breath ([`Trees::update`]). At a start they are made from the rows, page by page; values are not read. A tree that
-//! has become crowded is made anew, deeper, in the background ([`Trees::grow`]); the old one serves until then.
+//! The trees mirror the digest rows, including queued ones: code that queues a record updates the
+//! trees atomically ([`MerkleTrees::update`]). At startup they are built from the digest rows, page
+//! by page, without reading values. A tree with too many keys per leaf is rebuilt with more levels
+//! in the background ([`MerkleTrees::grow`]); the old one is used until then.
 //!
-//! Should a tree ever say something else than its rows (which would be a bug of ours, or a damaged row), whoever lists the
-//! keys of a place notices, and the tree is made anew.
+//! If a tree ever disagrees with its rows, because of a bug or a corrupt row, this is detected when
+//! the keys of a cell are listed, and the tree is rebuilt.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,10 +20,10 @@ use std::{
 };
 
 use atoll_antientropy::{
-    Secret,
-    merkle::{DEPTH_MAX, FingerprintKey, Place, Tree, labelled},
+    ClusterSecret,
+    merkle::{CellId, DEPTH_MAX, FingerprintKey, MerkleTree, labelled},
 };
-use atoll_ring::{NodeId, Owners, Partition, Partitions, View};
+use atoll_ring::{NodeId, Partition, PartitionOwners, Partitions, View};
 use atoll_wire::BucketId;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -30,22 +32,22 @@ use tokio::sync::Notify;
 use crate::{
     replica::{
         LocalReplica,
-        buckets::{Buckets, of_row},
+        buckets::{BucketCatalog, bucket_of_row},
     },
-    storage::{Space, StoreError, commit::Disk, rows, summary::Summary},
+    storage::{Keyspace, StoreError, commit::CommitQueue, rows, summary::RecordSummary},
 };
 
-mod census;
+mod stats;
 
-use census::Census;
+use stats::TreeStats;
 
-/// Rows read at once while a tree is made. Between two pages of a tree made in the background others may run.
+/// Rows read per page while building a tree. A background rebuild yields between pages.
 const PAGE: usize = 512;
 
-/// Rows read at once when a node starts.
+/// Rows read per page at startup.
 const PAGE_AT_START: usize = 4096;
 
-/// Which tree: that of the rows of a partition whose buckets are kept by its first `n` owners.
+/// Identifies a tree: the rows of one partition whose buckets are stored by its first `n` owners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TreeName {
     pub(crate) partition: Partition,
@@ -53,83 +55,84 @@ pub(crate) struct TreeName {
 }
 
 /// The trees of a node.
-pub(crate) struct Trees {
-    disk: Arc<Disk>,
-    buckets: Arc<Buckets>,
+pub(crate) struct MerkleTrees {
+    disk: Arc<CommitQueue>,
+    buckets: Arc<BucketCatalog>,
     key: FingerprintKey,
     partitions: Partitions,
     bits: u32,
-    /// Per other node the trees that both keep, in order.
+    /// For each peer, the trees that both nodes keep, in order.
     shared: RwLock<BTreeMap<NodeId, Arc<[TreeName]>>>,
-    state: Mutex<State>,
-    /// Some tree wants to be made anew.
-    pub(crate) wanted: Notify,
+    state: Mutex<TreesState>,
+    /// Notified when a tree needs to be rebuilt.
+    pub(crate) rebuild_requested: Notify,
 }
 
 #[derive(Default)]
-struct State {
-    /// By the number of the partition; none where this node is no owner.
-    owned: Vec<Option<Owned>>,
-    /// Trees that want to be made anew.
-    wanted: BTreeSet<TreeName>,
-    /// The tree that is being made, and the last row that is in it; none = no row yet.
-    making: Option<(TreeName, Counted, Option<Bytes>)>,
+struct TreesState {
+    /// Indexed by partition; `None` where this node is not an owner.
+    owned: Vec<Option<PartitionTrees>>,
+    /// Trees that need to be rebuilt.
+    to_rebuild: BTreeSet<TreeName>,
+    /// The tree being rebuilt, and the last row added to it, if any.
+    rebuilding: Option<(TreeName, CountedTree, Option<Bytes>)>,
 }
 
-impl State {
-    fn of(&self, name: TreeName) -> Option<&Counted> {
+impl TreesState {
+    fn get(&self, name: TreeName) -> Option<&CountedTree> {
         self.owned.get(name.partition.index())?.as_ref()?.trees.get(&name.n)
     }
 
-    fn all(&self) -> impl Iterator<Item = &Counted> {
+    fn all(&self) -> impl Iterator<Item = &CountedTree> {
         self.owned.iter().flatten().flat_map(|owned| owned.trees.values())
     }
 }
 
 /// The trees of a partition that this node owns.
-struct Owned {
-    /// The least N that is kept here, and the greatest that has a tree of its own.
+struct PartitionTrees {
+    /// The smallest N that this node stores, and the largest N that has its own tree.
     n: (u8, u8),
-    /// By N. None = nothing is in it.
-    trees: BTreeMap<u8, Counted>,
+    /// The non-empty trees, by N.
+    trees: BTreeMap<u8, CountedTree>,
 }
 
-impl Owned {
-    /// None where a node is no owner.
-    fn of(owners: Owners<'_>, me: NodeId) -> Option<Owned> {
-        Some(Owned { n: (owners.from_n(me)?, owners.most()), trees: BTreeMap::new() })
+impl PartitionTrees {
+    /// Returns `None` if the node is not an owner.
+    fn new(owners: PartitionOwners<'_>, me: NodeId) -> Option<PartitionTrees> {
+        Some(PartitionTrees { n: (owners.min_n(me)?, owners.max_len()), trees: BTreeMap::new() })
     }
 
-    /// The tree in which rows of a bucket with so many copies are; none if they are not kept here.
+    /// Returns the tree for buckets with this replication factor, or `None` if they are not stored
+    /// here.
     fn tree(&self, copies: u8) -> Option<u8> {
         let n = copies.min(self.n.1);
         (n >= self.n.0).then_some(n)
     }
 }
 
-/// A tree, and what is counted of its keys.
-struct Counted {
-    tree: Tree,
-    census: Census,
+/// A tree and the statistics of its keys.
+struct CountedTree {
+    tree: MerkleTree,
+    stats: TreeStats,
 }
 
-/// A key of a place.
-pub(crate) struct Entry {
+/// One key in a tree cell.
+pub(crate) struct TreeEntry {
     pub(crate) row: Bytes,
     pub(crate) fingerprint: u64,
 }
 
-impl Trees {
-    /// Makes the trees of all partitions that a node owns.
+impl MerkleTrees {
+    /// Builds the trees of all partitions that the node owns.
     pub(crate) fn open(
-        disk: Arc<Disk>,
-        buckets: Arc<Buckets>,
-        secret: &Secret,
+        disk: Arc<CommitQueue>,
+        buckets: Arc<BucketCatalog>,
+        secret: &ClusterSecret,
         view: &View,
         me: NodeId,
     ) -> Result<Self, StoreError> {
         let partitions = view.partitions();
-        let trees_of = Trees {
+        let partial = MerkleTrees {
             disk,
             buckets,
             key: FingerprintKey::derive(secret),
@@ -137,43 +140,46 @@ impl Trees {
             bits: partitions.count().ilog2(),
             shared: RwLock::new(shared(view, me)),
             state: Mutex::default(),
-            wanted: Notify::new(),
+            rebuild_requested: Notify::new(),
         };
-        let owned = |partition| Owned::of(view.owners(partition), me);
-        let mut owned: Vec<Option<Owned>> = partitions.all().map(owned).collect();
-        trees_of.make_all(&mut owned)?;
-        let state = Mutex::new(State { owned, ..State::default() });
-        Ok(Trees { state, ..trees_of })
+        let owned = |partition| PartitionTrees::new(view.owners(partition), me);
+        let mut owned: Vec<Option<PartitionTrees>> = partitions.all().map(owned).collect();
+        partial.build_all(&mut owned)?;
+        let state = Mutex::new(TreesState { owned, ..TreesState::default() });
+        Ok(MerkleTrees { state, ..partial })
     }
 
-    /// Partitions have other owners from now on: trees of what is newly owned are made from whatever rows there are, those
-    /// of what is owned no longer are gone.
+    /// Applies a new view: builds trees for newly owned partitions from the existing rows, and
+    /// drops those of partitions that are no longer owned.
     pub(crate) fn follow(&self, view: &View, me: NodeId) -> Result<(), StoreError> {
         for partition in self.partitions.all() {
-            let next = Owned::of(view.owners(partition), me);
+            let next = PartitionTrees::new(view.owners(partition), me);
             let index = partition.index();
-            let n = |owned: &Option<Owned>| owned.as_ref().map(|owned| owned.n);
+            let n = |owned: &Option<PartitionTrees>| owned.as_ref().map(|owned| owned.n);
             let before = n(&self.state.lock().owned[index]);
             if n(&next) == before {
                 continue;
             }
-            let made = match (next, before) {
+            let new_trees = match (next, before) {
                 (None, _) => None,
-                // of what is kept from now on there may be rows, if there is any such bucket
+                // Reuse the trees unless a bucket exists that is newly stored here and may have
+                // rows.
                 (Some(mut next), Some((from, most)))
                     if next.n.1 == most && !self.buckets.any_with_copies(next.n.0..from) =>
                 {
-                    let kept = self.state.lock().owned[index].take().expect("it was there");
-                    next.trees = kept.trees;
+                    let previous = self.state.lock().owned[index]
+                        .take()
+                        .expect("the partition was owned before");
+                    next.trees = previous.trees;
                     next.trees.retain(|n, _| *n >= next.n.0);
                     Some(next)
                 }
-                (Some(next), _) => Some(self.made_at_once(partition, next)?),
+                (Some(next), _) => Some(self.build_partition(partition, next)?),
             };
             let mut state = self.state.lock();
-            state.owned[index] = made;
-            if state.making.as_ref().is_some_and(|(name, ..)| name.partition == partition) {
-                state.making = None; // it is begun again
+            state.owned[index] = new_trees;
+            if state.rebuilding.as_ref().is_some_and(|(name, ..)| name.partition == partition) {
+                state.rebuilding = None; // The rebuild restarts.
             }
         }
         *self.shared.write() = shared(view, me);
@@ -184,15 +190,20 @@ impl Trees {
     pub(crate) fn rebuild(&self, partition: Partition) -> Result<(), StoreError> {
         let owned = self.state.lock().owned[partition.index()].as_ref().map(|owned| owned.n);
         let Some(n) = owned else { return Ok(()) };
-        let rebuilt = self.made_at_once(partition, Owned { n, trees: BTreeMap::new() })?;
+        let rebuilt =
+            self.build_partition(partition, PartitionTrees { n, trees: BTreeMap::new() })?;
         let mut state = self.state.lock();
         state.owned[partition.index()] = Some(rebuilt);
-        state.making.take_if(|(name, ..)| name.partition == partition);
+        state.rebuilding.take_if(|(name, ..)| name.partition == partition);
         Ok(())
     }
 
-    /// The trees of what lies on the disk.
-    fn made_at_once(&self, partition: Partition, mut owned: Owned) -> Result<Owned, StoreError> {
+    /// Builds a partition's trees from its stored digests, without yielding.
+    fn build_partition(
+        &self,
+        partition: Partition,
+        mut owned: PartitionTrees,
+    ) -> Result<PartitionTrees, StoreError> {
         let mut rows = Vec::new();
         let mut after: Option<Bytes> = None;
         loop {
@@ -205,11 +216,11 @@ impl Trees {
         Ok(owned)
     }
 
-    /// Makes the trees of one partition from all its rows.
-    fn fill(&self, owned: &mut Owned, rows: Vec<(Bytes, Bytes)>) {
+    /// Builds the trees of one partition from all its rows.
+    fn fill(&self, owned: &mut PartitionTrees, rows: Vec<(Bytes, Bytes)>) {
         let mut by_tree: BTreeMap<u8, Vec<(Bytes, Bytes)>> = BTreeMap::new();
         for (row, value) in rows {
-            if let Some(n) = owned.tree(self.buckets.copies(of_row(&row))) {
+            if let Some(n) = owned.tree(self.buckets.copies(bucket_of_row(&row))) {
                 by_tree.entry(n).or_default().push((row, value));
             }
         }
@@ -220,75 +231,84 @@ impl Trees {
         }
     }
 
-    /// A record is queued: what was said of it before, and what is said now. None = there is no record.
-    pub(crate) fn update(&self, row: &Bytes, before: Option<Summary>, after: Option<Summary>) {
+    /// Updates the trees for a queued record, given its old and new summary. `None` means no
+    /// record.
+    pub(crate) fn update(
+        &self,
+        row: &Bytes,
+        before: Option<RecordSummary>,
+        after: Option<RecordSummary>,
+    ) {
         let (Some(partition), Some(token)) =
             (rows::partition_of_data(row), rows::token_of_data(row))
         else {
             return;
         };
-        let fingerprint = |said: Option<Summary>| said.map(|said| self.key.of(row, &said.digest));
+        let fingerprint = |summary: Option<RecordSummary>| {
+            summary.map(|summary| self.key.fingerprint(row, &summary.digest))
+        };
         let (old, new) = (fingerprint(before), fingerprint(after));
         let mut state = self.state.lock();
-        let State { owned, wanted, making } = &mut *state;
-        let Some(Some(owned)) = owned.get_mut(partition.index()) else { return }; // not an owner
-        let Some(n) = owned.tree(self.buckets.copies(of_row(row))) else { return }; // not of this bucket
+        let TreesState { owned, to_rebuild, rebuilding } = &mut *state;
+        let Some(Some(owned)) = owned.get_mut(partition.index()) else { return }; // Not an owner.
+        // Not an owner for this bucket.
+        let Some(n) = owned.tree(self.buckets.copies(bucket_of_row(row))) else { return };
         let name = TreeName { partition, n };
         let counted = owned.trees.entry(n).or_insert_with(|| self.empty(0));
-        let apply = |counted: &mut Counted| {
+        let apply = |counted: &mut CountedTree| {
             counted.tree.update(token.0, old, new);
-            after.inspect(|said| counted.census.count(row, said.lifetime, 1));
-            before.inspect(|said| counted.census.count(row, said.lifetime, -1));
+            after.inspect(|summary| counted.stats.count(row, summary.lifetime, 1));
+            before.inspect(|summary| counted.stats.count(row, summary.lifetime, -1));
         };
         apply(counted);
-        let crowded = counted.tree.is_crowded();
-        if let Some((of, being_made, Some(last))) = making
-            && *of == name
+        let crowded = counted.tree.needs_resize();
+        if let Some((rebuilding_name, new_tree, Some(last))) = rebuilding
+            && *rebuilding_name == name
             && row <= last
         {
-            apply(being_made);
+            apply(new_tree);
         }
-        if crowded && wanted.insert(name) {
-            self.wanted.notify_one();
+        if crowded && to_rebuild.insert(name) {
+            self.rebuild_requested.notify_one();
         }
     }
 
-    /// The trees that both this node and another keep, in order: those of each partition that both own, from the greater of
-    /// their places on.
+    /// Returns the trees that this node shares with a peer, in order. For each partition that both
+    /// own, these start at the later of their two positions.
     pub(crate) fn shared(&self, peer: NodeId) -> Arc<[TreeName]> {
         let shared = self.shared.read();
         shared.get(&peer).cloned().unwrap_or_default()
     }
 
-    /// Those of one partition.
+    /// Returns the trees of one partition that this node shares with a peer.
     pub(crate) fn shared_of(&self, peer: NodeId, partition: Partition) -> Vec<TreeName> {
         let shared = self.shared(peer);
         let first = shared.partition_point(|tree| tree.partition < partition);
-        let of_one = shared[first..].iter().copied();
-        of_one.take_while(|tree| tree.partition == partition).collect()
+        let from_first = shared[first..].iter().copied();
+        from_first.take_while(|tree| tree.partition == partition).collect()
     }
 
-    /// The others that own something together with this node.
+    /// Returns the peers that share a partition with this node.
     pub(crate) fn peers(&self) -> Vec<NodeId> {
         self.shared.read().keys().copied().collect()
     }
 
-    /// All that this node holds of what it shares with another, in one number.
+    /// Returns the sum of the roots shared with a peer.
     pub(crate) fn sum(&self, peer: NodeId) -> u64 {
         self.roots(peer).into_iter().fold(0, u64::wrapping_add)
     }
 
-    /// The roots of what this node shares with another, labelled, in order.
+    /// Returns the labeled roots of the trees shared with a peer, in order.
     pub(crate) fn roots(&self, peer: NodeId) -> Vec<u64> {
         let state = self.state.lock();
         let root = |name: &TreeName| {
-            let root = state.of(*name).map_or(0, |counted| counted.tree.root());
+            let root = state.get(*name).map_or(0, |counted| counted.tree.root());
             labelled(u16::from(name.n), labelled(name.partition.0, root))
         };
         self.shared(peer).iter().map(root).collect()
     }
 
-    /// The root of a tree; none if this node does not keep it.
+    /// Returns the root of a tree, or `None` if this node does not keep it.
     pub(crate) fn root(&self, name: TreeName) -> Option<u64> {
         let state = self.state.lock();
         let owned = state.owned.get(name.partition.index())?.as_ref()?;
@@ -296,67 +316,77 @@ impl Trees {
         Some(owned.trees.get(&name.n).map_or(0, |counted| counted.tree.root()))
     }
 
-    /// The tree in which a bucket's rows of a partition are; none if they are not kept here.
-    pub(crate) fn of_bucket(&self, partition: Partition, bucket: BucketId) -> Option<TreeName> {
+    /// Returns the tree that contains a bucket's rows in a partition, or `None` if they are not
+    /// stored here.
+    pub(crate) fn for_bucket(&self, partition: Partition, bucket: BucketId) -> Option<TreeName> {
         let state = self.state.lock();
         let owned = state.owned.get(partition.index())?.as_ref()?;
         let n = owned.tree(self.buckets.copies(bucket))?;
         Some(TreeName { partition, n })
     }
 
-    /// How deep a tree is.
+    /// Returns the depth of a tree.
     pub(crate) fn depth(&self, name: TreeName) -> u8 {
-        self.state.lock().of(name).map_or(0, |counted| counted.tree.depth())
+        self.state.lock().get(name).map_or(0, |counted| counted.tree.depth())
     }
 
-    /// Keys of a partition, tombstones included.
+    /// Returns the number of keys in a partition, including tombstones.
     pub(crate) fn keys(&self, partition: Partition) -> u64 {
         let state = self.state.lock();
         let owned = state.owned.get(partition.index()).and_then(Option::as_ref);
         owned.map_or(0, |owned| owned.trees.values().map(|counted| counted.tree.keys()).sum())
     }
 
-    /// Keys of all partitions, tombstones included. The store only guesses: what was changed lately counts several times there.
+    /// Returns the number of keys in all partitions, including tombstones. The store's own count is
+    /// only an estimate, since it counts recently changed keys several times.
     pub(crate) fn all_keys(&self) -> u64 {
         self.state.lock().all().map(|counted| counted.tree.keys()).sum()
     }
 
-    /// The sums of what lies directly below a place.
-    pub(crate) fn children(&self, name: TreeName, place: Place) -> Result<[u64; 16], StoreError> {
+    /// Returns the hashes of a cell's 16 children.
+    pub(crate) fn children(
+        &self,
+        name: TreeName,
+        cell_id: CellId,
+    ) -> Result<[u64; 16], StoreError> {
         {
             let state = self.state.lock();
-            let Some(counted) = state.of(name) else { return Ok([0; 16]) };
-            if let Some(children) = counted.tree.children(place) {
+            let Some(counted) = state.get(name) else { return Ok([0; 16]) };
+            if let Some(children) = counted.tree.children(cell_id) {
                 return Ok(children);
             }
-            // the leaf above or at this place; where it is empty so is all below
+            // Find the leaf at or above this cell. If it is empty, so is everything below it.
             let leaf = counted.tree.depth();
-            let above = Place { level: leaf, path: place.path >> (4 * (place.level - leaf)) };
+            let above = CellId { level: leaf, path: cell_id.path >> (4 * (cell_id.level - leaf)) };
             if counted.tree.cell(above).is_none_or(|cell| cell == 0) {
                 return Ok([0; 16]);
             }
         }
         let mut children = [0u64; 16];
-        for entry in self.entries(name, place)? {
-            let token = rows::token_of_data(&entry.row).expect("it lies in a range of tokens");
-            let nibble = Place::of(token.0, self.bits, place.level + 1).path % 16;
+        for entry in self.entries(name, cell_id)? {
+            let token = rows::token_of_data(&entry.row).expect("the row is in a token range");
+            let nibble = CellId::for_token(token.0, self.bits, cell_id.level + 1).path % 16;
             let child = &mut children[nibble as usize];
             *child = child.wrapping_add(entry.fingerprint);
         }
         Ok(children)
     }
 
-    /// The keys of a place, in the order of their rows. What is queued for the disk counts.
-    pub(crate) fn entries(&self, name: TreeName, place: Place) -> Result<Vec<Entry>, StoreError> {
+    /// Returns the keys in a cell in row order, including those queued for disk.
+    pub(crate) fn entries(
+        &self,
+        name: TreeName,
+        cell_id: CellId,
+    ) -> Result<Vec<TreeEntry>, StoreError> {
         let partition = name.partition;
         let start = self.partitions.start(partition);
-        let tokens = place.tokens(self.bits, start.0);
+        let tokens = cell_id.tokens(self.bits, start.0);
         let mut after = rows::data_begin(partition, *tokens.start());
         let mut entries = Vec::new();
         let mut sum = 0u64;
         'pages: loop {
             let page = self.disk.scan_queued(
-                Space::Digests,
+                Keyspace::Digests,
                 &partition.0.to_be_bytes(),
                 Some(&after),
                 LEAF_PAGE,
@@ -367,113 +397,118 @@ impl Trees {
                     break 'pages;
                 }
                 after = row.clone();
-                if self.of_bucket(partition, of_row(&row)) != Some(name) {
+                if self.for_bucket(partition, bucket_of_row(&row)) != Some(name) {
                     continue;
                 }
-                let fingerprint = self.key.of(&row, &Summary::read(&value).digest);
+                let fingerprint = self.key.fingerprint(&row, &RecordSummary::read(&value).digest);
                 sum = sum.wrapping_add(fingerprint);
-                entries.push(Entry { row, fingerprint });
+                entries.push(TreeEntry { row, fingerprint });
             }
             if !full {
                 break;
             }
         }
         let mut state = self.state.lock();
-        let cell = state.of(name).and_then(|counted| counted.tree.cell(place));
-        if cell.is_some_and(|cell| cell != sum) && state.wanted.insert(name) {
-            tracing::error!(%partition, n = name.n, "a tree does not say what its rows say; it is made anew");
-            self.wanted.notify_one();
+        let cell = state.get(name).and_then(|counted| counted.tree.cell(cell_id));
+        if cell.is_some_and(|cell| cell != sum) && state.to_rebuild.insert(name) {
+            tracing::error!(%partition, n = name.n, "a Merkle tree does not match its digest rows; rebuilding it");
+            self.rebuild_requested.notify_one();
         }
         Ok(entries)
     }
 
-    /// Where a row lies on a level of its partition's tree.
-    pub(crate) fn place_of(&self, row: &Bytes, level: u8) -> Option<Place> {
-        rows::token_of_data(row).map(|token| Place::of(token.0, self.bits, level))
+    /// Returns the cell that contains a row on the given level.
+    pub(crate) fn cell_of(&self, row: &Bytes, level: u8) -> Option<CellId> {
+        rows::token_of_data(row).map(|token| CellId::for_token(token.0, self.bits, level))
     }
 
-    /// What is said of a record.
-    pub(crate) fn summary(&self, row: &Bytes) -> Result<Option<Summary>, StoreError> {
-        Ok(self.disk.get(Space::Digests, row)?.map(|value| Summary::read(&value)))
+    /// Returns the stored summary of a record.
+    pub(crate) fn summary(&self, row: &Bytes) -> Result<Option<RecordSummary>, StoreError> {
+        Ok(self.disk.get(Keyspace::Digests, row)?.map(|value| RecordSummary::read(&value)))
     }
 
     async fn grow(&self) -> Result<(), StoreError> {
         loop {
-            let wanted = self.wanted.notified();
-            let next = self.state.lock().wanted.first().copied();
+            let wanted = self.rebuild_requested.notified();
+            let next = self.state.lock().to_rebuild.first().copied();
             match next {
-                Some(name) => self.make(name).await?,
+                Some(name) => self.rebuild_tree(name).await?,
                 None => wanted.await,
             }
         }
     }
 
-    /// Makes a tree anew, a page at a time.
-    async fn make(&self, name: TreeName) -> Result<(), StoreError> {
+    /// Rebuilds a tree one page at a time.
+    async fn rebuild_tree(&self, name: TreeName) -> Result<(), StoreError> {
         {
             let mut state = self.state.lock();
-            let keys = state.of(name).map_or(0, |counted| counted.tree.keys());
-            state.making = Some((name, self.empty(keys), None));
+            let keys = state.get(name).map_or(0, |counted| counted.tree.keys());
+            state.rebuilding = Some((name, self.empty(keys), None));
         }
-        while self.make_some(name)? {
+        while self.rebuild_next_page(name)? {
             tokio::task::yield_now().await;
         }
         Ok(())
     }
 
-    /// Puts one more page into the tree that is being made; after the last one the tree takes its place. Whether there was
-    /// one.
-    fn make_some(&self, name: TreeName) -> Result<bool, StoreError> {
-        let after = match &self.state.lock().making {
+    /// Adds one page to the tree being rebuilt, and installs the tree after the last page. Returns
+    /// true if there may be more pages.
+    fn rebuild_next_page(&self, name: TreeName) -> Result<bool, StoreError> {
+        let after = match &self.state.lock().rebuilding {
             Some((_, _, last)) => last.clone(),
-            None => return Ok(false), // the partition has other owners since
+            None => return Ok(false), // The partition's owners have changed.
         };
         let mut page = self.page(name.partition, after.as_deref())?;
         let last = page.last().map(|(row, _)| row.clone());
-        page.retain(|(row, _)| self.of_bucket(name.partition, of_row(row)) == Some(name));
+        page.retain(|(row, _)| self.for_bucket(name.partition, bucket_of_row(row)) == Some(name));
         let mut state = self.state.lock();
-        let State { owned, wanted, making } = &mut *state;
-        let Some((_, mut counted, _)) = making.take() else { return Ok(false) };
+        let TreesState { owned, to_rebuild, rebuilding } = &mut *state;
+        let Some((_, mut counted, _)) = rebuilding.take() else { return Ok(false) };
         self.feed(&mut counted, &page);
         if let Some(row) = last {
-            *making = Some((name, counted, Some(row)));
+            *rebuilding = Some((name, counted, Some(row)));
             return Ok(true);
         }
-        if !counted.tree.is_crowded() {
-            wanted.remove(&name); // else it has grown meanwhile
+        if !counted.tree.needs_resize() {
+            // Otherwise it has grown in the meantime and needs another rebuild.
+            to_rebuild.remove(&name);
         }
         if let Some(owned) = &mut owned[name.partition.index()]
             && owned.tree(name.n) == Some(name.n)
         {
-            owned.trees.insert(name.n, counted); // else it is kept no longer
+            owned.trees.insert(name.n, counted); // Otherwise this node no longer keeps it.
         }
         Ok(false)
     }
 
-    /// Makes all trees at once, in one pass over the rows.
-    fn make_all(&self, owned: &mut [Option<Owned>]) -> Result<(), StoreError> {
+    /// Builds all trees in one pass over the digest rows.
+    fn build_all(&self, owned: &mut [Option<PartitionTrees>]) -> Result<(), StoreError> {
         let mut after: Option<Bytes> = None;
-        let mut of_one: Vec<(Bytes, Bytes)> = Vec::new();
+        let mut partition_rows: Vec<(Bytes, Bytes)> = Vec::new();
         loop {
             let page =
-                self.disk.scan_queued(Space::Digests, b"", after.as_deref(), PAGE_AT_START)?;
+                self.disk.scan_queued(Keyspace::Digests, b"", after.as_deref(), PAGE_AT_START)?;
             let ends = page.len() < PAGE_AT_START;
             after = page.last().map(|(row, _)| row.clone());
             for (row, value) in page {
-                if of_one.last().is_some_and(|(last, _)| last.get(..2) != row.get(..2)) {
-                    self.make_of(&mut of_one, owned);
+                if partition_rows.last().is_some_and(|(last, _)| last.get(..2) != row.get(..2)) {
+                    self.build_from_rows(&mut partition_rows, owned);
                 }
-                of_one.push((row, value));
+                partition_rows.push((row, value));
             }
             if ends {
-                self.make_of(&mut of_one, owned);
+                self.build_from_rows(&mut partition_rows, owned);
                 return Ok(());
             }
         }
     }
 
-    /// Makes the trees of one partition from all its rows, and takes them.
-    fn make_of(&self, rows: &mut Vec<(Bytes, Bytes)>, owned: &mut [Option<Owned>]) {
+    /// Builds the trees of one partition from all its rows, and clears `rows`.
+    fn build_from_rows(
+        &self,
+        rows: &mut Vec<(Bytes, Bytes)>,
+        owned: &mut [Option<PartitionTrees>],
+    ) {
         let partition = rows.first().and_then(|(row, _)| rows::partition_of_data(row));
         let owned = partition.and_then(|partition| owned.get_mut(partition.index()));
         match owned {
@@ -487,45 +522,48 @@ impl Trees {
         partition: Partition,
         after: Option<&[u8]>,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        self.disk.scan_queued(Space::Digests, &partition.0.to_be_bytes(), after, PAGE)
+        self.disk.scan_queued(Keyspace::Digests, &partition.0.to_be_bytes(), after, PAGE)
     }
 
-    fn feed(&self, counted: &mut Counted, page: &[(Bytes, Bytes)]) {
+    fn feed(&self, counted: &mut CountedTree, page: &[(Bytes, Bytes)]) {
         for (row, value) in page {
-            let said = Summary::read(value);
+            let summary = RecordSummary::read(value);
             let Some(token) = rows::token_of_data(row) else { continue };
-            counted.tree.update(token.0, None, Some(self.key.of(row, &said.digest)));
-            counted.census.count(row, said.lifetime, 1);
+            counted.tree.update(token.0, None, Some(self.key.fingerprint(row, &summary.digest)));
+            counted.stats.count(row, summary.lifetime, 1);
         }
     }
 
-    fn empty(&self, keys: u64) -> Counted {
-        Counted { tree: Tree::with_room(self.bits, keys), census: Census::default() }
+    fn empty(&self, keys: u64) -> CountedTree {
+        CountedTree {
+            tree: MerkleTree::with_capacity(self.bits, keys),
+            stats: TreeStats::default(),
+        }
     }
 }
 
-/// Per other node the trees that both keep, in order.
+/// Returns, for each peer, the trees that both nodes keep, in order.
 fn shared(view: &View, me: NodeId) -> BTreeMap<NodeId, Arc<[TreeName]>> {
     let mut shared: BTreeMap<NodeId, Vec<TreeName>> = BTreeMap::new();
     for partition in view.partitions().all() {
         let owners = view.owners(partition);
-        let Some(ours) = owners.from_n(me) else { continue };
+        let Some(local_min_n) = owners.min_n(me) else { continue };
         for owner in owners.all().into_iter().filter(|owner| *owner != me) {
-            let theirs = owners.from_n(owner).expect("it is one of them");
-            let both = ours.max(theirs)..=owners.most();
+            let peer_min_n = owners.min_n(owner).expect("the node is an owner");
+            let both = local_min_n.max(peer_min_n)..=owners.max_len();
             shared.entry(owner).or_default().extend(both.map(|n| TreeName { partition, n }));
         }
     }
     shared.into_iter().map(|(peer, trees)| (peer, trees.into())).collect()
 }
 
-/// Makes trees anew that have become crowded. For ever.
+/// Rebuilds trees that have too many keys per leaf. Returns only if storage fails.
 pub(crate) async fn grow(replica: Arc<LocalReplica>) {
-    drop(replica.trees.grow().await); // the storage has failed, the node stops
+    drop(replica.trees.grow().await); // Storage failed; the node is stopping.
 }
 
-/// Rows read at once in a leaf: a little more than one usually has.
+/// Rows read per scan of a leaf: slightly more than a typical leaf has.
 const LEAF_PAGE: usize = 40;
 
-/// Below this no place has children.
+/// The deepest level. Cells on it have no children.
 pub(crate) const LEVEL_MAX: u8 = DEPTH_MAX;

@@ -7,13 +7,14 @@ use std::{
 
 use tokio::time::Instant;
 
-/// How long after a client's request the node counts as busy.
+/// Time after a client request for which the node counts as busy.
 const BUSY_FOR: Duration = Duration::from_secs(1);
 
 /// The time of the most recent client request.
 pub(crate) struct Activity {
     started: Instant,
-    /// Milliseconds after the start at which a client's request last arrived, plus one; 0 = none yet.
+    /// The arrival time of the last client request in milliseconds since startup, plus one; 0 if
+    /// there was none.
     served_ms: AtomicU64,
 }
 
@@ -22,13 +23,13 @@ impl Activity {
         Activity { started, served_ms: AtomicU64::new(0) }
     }
 
-    /// A client's request has arrived, here or at another coordinator.
-    pub(crate) fn served(&self, now: Instant) {
+    /// Records a client request that arrived directly or through another coordinator.
+    pub(crate) fn record_request(&self, now: Instant) {
         let ms = now.saturating_duration_since(self.started).as_millis();
         self.served_ms.store(u64::try_from(ms).unwrap_or(u64::MAX - 1) + 1, Ordering::Relaxed);
     }
 
-    /// Whether clients have been served lately.
+    /// Returns true if the node has served clients recently.
     pub(crate) fn is_busy(&self, now: Instant) -> bool {
         match self.served_ms.load(Ordering::Relaxed) {
             0 => false,

@@ -1,11 +1,14 @@
-//! Fair shares: whoever asks for more than their share waits behind their own requests, not before everybody else's.
+//! Fair queueing: a user that exceeds its share waits behind its own requests instead of delaying
+//! other users.
 //!
-//! A node takes requests as they come. A user with a thousand under way would be in front of each request
-//! of another one. So while several users ask for more than the node can do, it works on [`SHARE`] requests of each at a time,
-//! and the others of that user wait for their turn, in order. Before each it reads what has arrived meanwhile: somebody else may be in it.
-//! As long as the node keeps up, and for a user who is alone, nothing waits.
+//! A node normally handles requests in arrival order, so a user with a thousand requests in flight
+//! would delay every request of another user. While the node is overloaded by several users, it
+//! therefore runs at most [`USER_CONCURRENCY`] requests per user and queues the rest in order.
+//! Before starting each one it yields to read newly arrived requests, which may belong to other
+//! users. Nothing is queued while the node keeps up or has only one user.
 //!
-//! This divides a node among users; [`super::load_shedding`] says whether it keeps up, and refuses what it cannot do at all.
+//! This module divides a node's capacity among users. [`super::load_shedding`] determines whether
+//! the node keeps up, and rejects the excess.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,55 +19,59 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
-/// Requests of one user that are in work while a busy node has others, too.
+/// Maximum number of in-flight requests per user while a busy node has other users.
 ///
-/// Whoever else asks waits for so many at each step on the way through the node. With 32 a user who has 16 under way waited 1.2 ms, with 8
-/// half a millisecond, alone 0.3; the one with 512 gets a tenth less done with 8, and a quarter less if every other request is a put.
-pub const SHARE: usize = 8;
+/// Other users wait behind this many requests at each step within the node. A user with 16 requests
+/// in flight waited 1.2 ms with a limit of 32, 0.5 ms with 8, and 0.3 ms when alone. With 8, a user
+/// with 512 in flight loses a tenth of its throughput, or a quarter if half of its requests are
+/// puts.
+pub const USER_CONCURRENCY: usize = 8;
 
-/// So long after the last request of somebody there are still others.
-const OTHERS_FOR: Duration = Duration::from_millis(100);
+/// Time after a user's last request for which that user still counts as active.
+const CONTENTION_WINDOW: Duration = Duration::from_millis(100);
 
-/// Who has how much in work.
+/// The in-flight and queued requests of each user.
 #[derive(Default)]
-pub(crate) struct FairShares(Mutex<State>);
+pub(crate) struct FairShares(Mutex<FairShareState>);
 
 #[derive(Default)]
-struct State {
-    /// Only those who have something in work.
-    users: BTreeMap<u128, User>,
-    /// Who asked last, and who was the last before that to be somebody else.
+struct FairShareState {
+    /// The users with requests in flight.
+    users: BTreeMap<u128, UserQueue>,
+    /// The most recent requester, and (`before`) the most recent different one.
     last: Option<(u128, Instant)>,
     before: Option<(u128, Instant)>,
 }
 
 #[derive(Default)]
-struct User {
-    in_work: usize,
-    waiting: VecDeque<oneshot::Sender<Share>>,
+struct UserQueue {
+    in_flight: usize,
+    waiting: VecDeque<oneshot::Sender<UserPermit>>,
 }
 
-/// The right of one request to be in work. Dropping it lets the next one of the user begin.
-pub(crate) struct Share {
-    of: Arc<FairShares>,
+/// A permit for one in-flight request. Dropping it starts the user's next queued request.
+pub(crate) struct UserPermit {
+    scheduler: Arc<FairShares>,
     user: u128,
 }
 
-/// When a request may begin.
-pub(crate) enum Turn {
-    /// Nobody else is there, or there is time for all.
-    Now(Share),
-    /// When what has arrived meanwhile has been read: others may be in it.
-    Soon(Share),
-    Later(oneshot::Receiver<Share>),
+/// Indicates when a request may start.
+pub(crate) enum Admission {
+    /// Immediately: there is no other user, or the node keeps up.
+    Now(UserPermit),
+    /// After yielding, so that newly arrived requests from other users are read first.
+    AfterYield(UserPermit),
+    Queued(oneshot::Receiver<UserPermit>),
 }
 
-impl Turn {
-    /// Waits for it; none if it does not come in time.
-    pub(crate) async fn comes(self, deadline: Instant) -> Option<Share> {
+impl Admission {
+    /// Waits for the permit. Returns `None` if the deadline passes first.
+    pub(crate) async fn wait(self, deadline: Instant) -> Option<UserPermit> {
         let share = match self {
-            Turn::Now(share) | Turn::Soon(share) => share,
-            Turn::Later(turn) => tokio::time::timeout_at(deadline, turn).await.ok()?.ok()?,
+            Admission::Now(share) | Admission::AfterYield(share) => share,
+            Admission::Queued(waiter) => {
+                tokio::time::timeout_at(deadline, waiter).await.ok()?.ok()?
+            }
         };
         tokio::task::yield_now().await;
         Some(share)
@@ -72,47 +79,47 @@ impl Turn {
 }
 
 impl FairShares {
-    /// A user asks for something of a node that keeps up, or does not.
-    pub(crate) fn ask(self: &Arc<Self>, user: u128, keeps_up: bool, now: Instant) -> Turn {
+    /// Requests a permit for a user. `keeps_up` is false if the node is overloaded.
+    pub(crate) fn request(self: &Arc<Self>, user: u128, keeps_up: bool, now: Instant) -> Admission {
         let mut state = self.0.lock();
         state.note(user, now);
         let is_free = keeps_up || state.is_alone(user);
-        let held = state.users.entry(user).or_default();
-        if held.in_work < SHARE || (is_free && held.waiting.is_empty()) {
-            held.in_work += 1;
-            let share = Share { of: self.clone(), user };
-            return if is_free { Turn::Now(share) } else { Turn::Soon(share) };
+        let queue = state.users.entry(user).or_default();
+        if queue.in_flight < USER_CONCURRENCY || (is_free && queue.waiting.is_empty()) {
+            queue.in_flight += 1;
+            let share = UserPermit { scheduler: self.clone(), user };
+            return if is_free { Admission::Now(share) } else { Admission::AfterYield(share) };
         }
-        let (turn, comes) = oneshot::channel();
-        held.waiting.push_back(turn);
-        Turn::Later(comes)
+        let (waiter, receiver) = oneshot::channel();
+        queue.waiting.push_back(waiter);
+        Admission::Queued(receiver)
     }
 }
 
-impl Drop for Share {
+impl Drop for UserPermit {
     fn drop(&mut self) {
         let mut unclaimed = Vec::new();
-        let mut state = self.of.0.lock();
+        let mut state = self.scheduler.0.lock();
         let is_alone = state.is_alone(self.user);
-        let held = state.users.get_mut(&self.user).expect("this is in work");
-        held.in_work -= 1;
-        while held.in_work < SHARE || is_alone {
-            let Some(turn) = held.waiting.pop_front() else { break };
-            if turn.is_closed() {
-                continue; // given up
+        let queue = state.users.get_mut(&self.user).expect("the user has a request in flight");
+        queue.in_flight -= 1;
+        while queue.in_flight < USER_CONCURRENCY || is_alone {
+            let Some(waiter) = queue.waiting.pop_front() else { break };
+            if waiter.is_closed() {
+                continue; // The request was abandoned.
             }
-            held.in_work += 1;
-            let share = Share { of: self.of.clone(), user: self.user };
-            unclaimed.extend(turn.send(share).err());
+            queue.in_flight += 1;
+            let share = UserPermit { scheduler: self.scheduler.clone(), user: self.user };
+            unclaimed.extend(waiter.send(share).err());
         }
-        if held.in_work == 0 {
+        if queue.in_flight == 0 {
             state.users.remove(&self.user);
         }
-        drop(state); // before what was given up in this moment
+        drop(state); // Unlock before dropping the unclaimed permits.
     }
 }
 
-impl State {
+impl FairShareState {
     fn note(&mut self, user: u128, now: Instant) {
         if let Some(last) = self.last
             && last.0 != user
@@ -122,11 +129,12 @@ impl State {
         self.last = Some((user, now));
     }
 
-    /// Whether nobody else had asked for a while when somebody asked last.
+    /// Returns true if the most recent request was from this user and no other user was active at
+    /// that time.
     fn is_alone(&self, user: u128) -> bool {
         let Some((last, now)) = self.last else { return true };
         let is_recent = |(other, at): (u128, Instant)| {
-            other != user && now.saturating_duration_since(at) < OTHERS_FOR
+            other != user && now.saturating_duration_since(at) < CONTENTION_WINDOW
         };
         last == user && !self.before.is_some_and(is_recent)
     }
@@ -139,66 +147,68 @@ mod tests {
     const ANN: u128 = 1;
     const EVE: u128 = 2;
 
-    /// Asks so often. What is in work, and the turns that have not come.
-    fn ask(
+    /// Submits `times` requests. Returns the granted permits and the receivers of the queued
+    /// requests.
+    fn submit(
         shares: &Arc<FairShares>,
         user: u128,
         times: usize,
         now: Instant,
-    ) -> (Vec<Share>, Vec<oneshot::Receiver<Share>>) {
-        let (mut in_work, mut waiting) = (Vec::new(), Vec::new());
+    ) -> (Vec<UserPermit>, Vec<oneshot::Receiver<UserPermit>>) {
+        let (mut in_flight, mut waiting) = (Vec::new(), Vec::new());
         for _ in 0..times {
-            match shares.ask(user, false, now) {
-                Turn::Now(share) | Turn::Soon(share) => in_work.push(share),
-                Turn::Later(comes) => waiting.push(comes),
+            match shares.request(user, false, now) {
+                Admission::Now(share) | Admission::AfterYield(share) => in_flight.push(share),
+                Admission::Queued(receiver) => waiting.push(receiver),
             }
         }
-        (in_work, waiting)
+        (in_flight, waiting)
     }
 
-    /// Those whose turn has come.
-    fn come(waiting: &mut Vec<oneshot::Receiver<Share>>) -> Vec<Share> {
-        let mut came = Vec::new();
-        waiting.retain_mut(|turn| turn.try_recv().map(|share| came.push(share)).is_err());
-        came
+    /// Removes and returns the permits that have been granted.
+    fn take_granted(waiting: &mut Vec<oneshot::Receiver<UserPermit>>) -> Vec<UserPermit> {
+        let mut granted = Vec::new();
+        waiting.retain_mut(|waiter| waiter.try_recv().map(|share| granted.push(share)).is_err());
+        granted
     }
 
-    /// Alone, everything begins at once. While somebody else asks there is a share; what waits goes on in order, and all of it when
-    /// the other one is gone.
+    /// A single user is never queued. Queued requests start in order, and all of them start once
+    /// the other user is gone.
     #[tokio::test(start_paused = true)]
-    async fn a_user_has_a_share_while_others_ask() {
+    async fn user_is_limited_only_while_other_users_are_active() {
         let (shares, now) = (Arc::new(FairShares::default()), Instant::now());
-        let (mut early, waiting) = ask(&shares, EVE, 1000, now);
-        assert!(waiting.is_empty(), "nobody else is there");
-        let (_ann, waiting) = ask(&shares, ANN, SHARE, now);
+        let (mut early, waiting) = submit(&shares, EVE, 1000, now);
+        assert!(waiting.is_empty(), "there is no other user");
+        let (_ann, waiting) = submit(&shares, ANN, USER_CONCURRENCY, now);
         assert!(waiting.is_empty());
-        let (none, mut waiting) = ask(&shares, EVE, 100, now);
+        let (none, mut waiting) = submit(&shares, EVE, 100, now);
         assert_eq!((none.len(), waiting.len()), (0, 100));
-        early.truncate(SHARE);
-        assert_eq!(come(&mut waiting).len(), 0);
+        early.truncate(USER_CONCURRENCY);
+        assert_eq!(take_granted(&mut waiting).len(), 0);
         early.pop();
-        let mut began = come(&mut waiting);
-        assert_eq!(began.len(), 1);
-        drop(waiting.remove(0)); // given up
+        let mut started = take_granted(&mut waiting);
+        assert_eq!(started.len(), 1);
+        drop(waiting.remove(0)); // Abandoned.
         early.pop();
-        began.extend(come(&mut waiting));
-        assert_eq!((began.len(), waiting.len()), (2, 97));
-        let (none, mut last) = ask(&shares, EVE, 1, now + OTHERS_FOR);
-        assert!(none.is_empty(), "others of hers were first");
+        started.extend(take_granted(&mut waiting));
+        assert_eq!((started.len(), waiting.len()), (2, 97));
+        let (none, mut last) = submit(&shares, EVE, 1, now + CONTENTION_WINDOW);
+        assert!(none.is_empty(), "the user's earlier requests go first");
         early.pop();
-        began.extend(come(&mut waiting));
-        assert_eq!((began.len(), come(&mut last).len()), (99, 1));
+        started.extend(take_granted(&mut waiting));
+        assert_eq!((started.len(), take_granted(&mut last).len()), (99, 1));
     }
 
-    /// Whoever has nothing in work is forgotten, and a turn that came too late for its request is given back.
+    /// Users without in-flight requests are removed, and a permit granted to an abandoned request
+    /// is released.
     #[tokio::test(start_paused = true)]
-    async fn nothing_is_held_for_ever() {
+    async fn idle_users_and_unclaimed_permits_are_released() {
         let (shares, now) = (Arc::new(FairShares::default()), Instant::now());
         for user in 0..1000 {
-            drop(ask(&shares, user, 2 * SHARE, now));
+            drop(submit(&shares, user, 2 * USER_CONCURRENCY, now));
         }
-        let (in_work, waiting) = ask(&shares, ANN, 2 * SHARE, now);
-        drop(in_work);
+        let (in_flight, waiting) = submit(&shares, ANN, 2 * USER_CONCURRENCY, now);
+        drop(in_flight);
         drop(waiting);
         assert!(shares.0.lock().users.is_empty());
     }

@@ -1,9 +1,9 @@
-//! Hedged requests (speculative retry): when a read asks one owner more than it needs, and how often it may.
+//! Hedged requests (speculative retry): decides when a read queries one more owner than it needs.
 //!
-//! A read asks as many owners as it needs answers from. If one of them is slower than 19 of 20 answers were lately, the
-//! next owner is asked too, and the first answers count (Dean and Barroso, "The Tail at Scale", 2013, "hedged requests").
-//! That cuts the tail, and it must not feed an overload: hedges are paid from a purse into which each read puts a
-//! twentieth, so they are never more than 5 % of the reads.
+//! A read queries only as many owners as its quorum requires. If one of them is slower than the
+//! recent p95, the next owner is queried too, and the first responses count (Dean and Barroso, "The
+//! Tail at Scale", 2013). This cuts tail latency. To avoid amplifying an overload, hedges draw on a
+//! budget to which each read adds a twentieth, so they never exceed 5 % of reads.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -12,67 +12,69 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::request::peer_latency::Histogram;
+use crate::request::peer_latency::DecayingHistogram;
 
-/// Reads that pay for one hedge: 5 %.
+/// Reads needed to earn one hedge: 5 %.
 const READS_PER_HEDGE: u32 = 20;
 
-/// Most hedges saved up, so that a burst of slow answers after a long calm does not double the load.
+/// Maximum number of hedges saved up, so that a burst of slow responses after a quiet period does
+/// not double the load.
 const SAVED_MAX: u32 = 10;
 
-/// Answers that must have been seen before anything is called slow.
+/// Minimum number of latency samples before any read is hedged.
 const SAMPLES_MIN: u16 = 64;
 
-/// How long answers of owners take, and what is in the purse.
+/// The recent response times of owners, and the hedge budget.
 #[derive(Default)]
-pub(crate) struct Hedge {
-    state: Mutex<State>,
+pub(crate) struct HedgePolicy {
+    state: Mutex<HedgeState>,
     sent: AtomicU64,
 }
 
 #[derive(Default)]
-struct State {
-    answers: Histogram,
-    /// In reads.
-    purse: u32,
+struct HedgeState {
+    latencies: DecayingHistogram,
+    /// The budget, in reads.
+    budget: u32,
 }
 
-impl Hedge {
-    /// A read asks other owners: pays its twentieth, and hears how long to wait for them. None until enough is known.
-    pub(crate) fn begin(&self) -> Option<Duration> {
+impl HedgePolicy {
+    /// Adds a read's share to the budget and returns the hedging delay, or `None` if there are too
+    /// few samples.
+    pub(crate) fn on_read(&self) -> Option<Duration> {
         let mut state = self.state.lock();
-        state.purse = (state.purse + 1).min(SAVED_MAX * READS_PER_HEDGE);
+        state.budget = (state.budget + 1).min(SAVED_MAX * READS_PER_HEDGE);
         state.p95()
     }
 
-    /// An owner has answered after this time.
-    pub(crate) fn answered(&self, after: Duration) {
+    /// Records an owner's response time.
+    pub(crate) fn record_latency(&self, latency: Duration) {
         let mut state = self.state.lock();
-        state.answers.add(after);
+        state.latencies.add(latency);
     }
 
-    /// Takes a hedge out of the purse, if there is one.
-    pub(crate) fn take(&self) -> bool {
+    /// Takes one hedge from the budget. Returns false if the budget is exhausted.
+    pub(crate) fn try_acquire(&self) -> bool {
         let mut state = self.state.lock();
-        let Some(left) = state.purse.checked_sub(READS_PER_HEDGE) else { return false };
-        state.purse = left;
+        let Some(left) = state.budget.checked_sub(READS_PER_HEDGE) else { return false };
+        state.budget = left;
         self.sent.fetch_add(1, Ordering::Relaxed);
         true
     }
 
-    /// Hedges sent.
+    /// Returns the number of hedges sent.
     pub(crate) fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
 }
 
-impl State {
-    /// A time that 19 of 20 of the latest answers did not exceed, a quarter too long at most.
+impl HedgeState {
+    /// Returns the p95 of recent response times, overestimated by at most 25 %.
     fn p95(&self) -> Option<Duration> {
-        if self.answers.total() < SAMPLES_MIN {
+        if self.latencies.total() < SAMPLES_MIN {
             return None;
         }
-        self.answers.all_but_one_in(20)
+        self.latencies.tail_quantile(20)
     }
 }
 
@@ -84,56 +86,54 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// Whatever the times are, the patience lies at or above the exact p95 and at most a quarter above it.
     #[test]
-    fn patience_is_the_observed_p95() {
+    fn hedge_delay_is_at_most_a_quarter_above_the_exact_p95() {
         for scale in [3, 40, 1_000, 70_000] {
-            let hedge = Hedge::default();
+            let hedge = HedgePolicy::default();
             let mut times: Vec<u64> = (0..500).map(|i| scale + i * i % 997 * scale / 100).collect();
             for time in &times {
-                hedge.answered(Duration::from_micros(*time));
+                hedge.record_latency(Duration::from_micros(*time));
             }
             times.sort_unstable();
             let exact = Duration::from_micros(times[500 - 500 / 20 - 1]);
-            let p95 = hedge.begin().expect("500 samples");
+            let p95 = hedge.on_read().expect("500 samples");
             assert!(exact <= p95 && p95 <= exact * 5 / 4, "{exact:?} {p95:?} at {scale}");
         }
     }
 
-    /// Nothing is slow until there is something to compare with; what is long past counts less and less.
     #[test]
-    fn patience_follows_the_present() {
-        let hedge = Hedge::default();
+    fn hedge_delay_needs_enough_samples_and_tracks_recent_latency() {
+        let hedge = HedgePolicy::default();
         for _ in 1..SAMPLES_MIN {
-            hedge.answered(ms(1));
+            hedge.record_latency(ms(1));
         }
-        assert_eq!(hedge.begin(), None);
-        hedge.answered(ms(1));
-        assert!(hedge.begin().expect("enough") < ms(2));
+        assert_eq!(hedge.on_read(), None);
+        hedge.record_latency(ms(1));
+        assert!(hedge.on_read().expect("enough samples") < ms(2));
         for _ in 0..20_000 {
-            hedge.answered(ms(100));
+            hedge.record_latency(ms(100));
         }
-        assert!(hedge.begin().expect("enough") >= ms(100));
+        assert!(hedge.on_read().expect("enough samples") >= ms(100));
         for _ in 0..20_000 {
-            hedge.answered(ms(1));
+            hedge.record_latency(ms(1));
         }
-        assert!(hedge.begin().expect("enough") < ms(2));
+        assert!(hedge.on_read().expect("enough samples") < ms(2));
     }
 
-    /// At most one hedge for twenty reads, however many want one and whenever; a long calm saves up ten.
+    /// A long period without hedges saves up at most ten.
     #[test]
-    fn hedges_are_at_most_a_twentieth() {
-        let hedge = Hedge::default();
+    fn hedges_are_limited_to_five_percent_of_reads() {
+        let hedge = HedgePolicy::default();
         for reads in 1..=10_000_u64 {
-            hedge.begin();
-            hedge.take();
+            hedge.on_read();
+            hedge.try_acquire();
             assert!(hedge.sent() * 20 <= reads, "{} hedges for {reads} reads", hedge.sent());
         }
         assert_eq!(hedge.sent(), 500);
         for _ in 0..10_000 {
-            hedge.begin();
+            hedge.on_read();
         }
-        let saved = (0..100).filter(|_| hedge.take()).count();
+        let saved = (0..100).filter(|_| hedge.try_acquire()).count();
         assert_eq!(saved, 10);
     }
 }

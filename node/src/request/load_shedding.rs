@@ -1,20 +1,25 @@
-//! Load shedding and admission control: how many requests of clients a node takes on at a time.
+//! Load shedding and admission control: limits the number of client requests that a node runs
+//! concurrently.
 //!
-//! If clients ask for more than a node can do and it begins all of that, everything waits for a thread
-//! longer than its time allows, and the node is busy with what nobody waits for any more. So a node that cannot keep up takes
-//! on no more than it finishes in a good tenth of a second, and refuses the rest at once: `overloaded`, not applied, try again.
-//! Whoever is let in then waits about so long at each busy node on the way, however many ask.
+//! If a node starts more requests than it can handle, all of them wait for a thread past their
+//! deadline, and the node works only on requests that clients have abandoned. An overloaded node
+//! therefore admits no more than it completes in about 100 ms and rejects the rest immediately
+//! (`overloaded`, not applied, retryable). Admitted requests then wait about that long at each busy
+//! node, regardless of the offered load.
 //!
-//! Whether a node keeps up is not judged by how long requests take: a slow disk, a silent peer or the way around the earth
-//! would look the same, and none of them gets better by refusing. It is judged by whether the thread **comes to rest**. A
-//! thread that rests has emptied every queue before it; one that never does has a queue that only grows. (CoDel asks the
-//! same of a router: was the queue empty at any moment of the last tenth of a second? Nichols and Jacobson, "Controlling
-//! queue delay", 2012.) A thread that merely has to share its core, because the engine writes its tables, may not rest for some
-//! tenths of a second either, and catches up by itself; so only a longer time without any rest counts. Several threads take work from
-//! each other, and are judged by their average. (Where the one task that reads the socket is the limit, the others rest and nothing is
-//! refused: QUIC holds the senders back.)
+//! Overload is not inferred from request latency: a slow disk, an unresponsive peer or a
+//! long-distance link would look the same, and rejecting requests helps with none of them. It is
+//! inferred from whether the thread **becomes idle**. An idle thread has drained all its queues;
+//! one that is never idle has a growing queue. CoDel applies the same test to routers: was the
+//! queue empty at any time in the last 100 ms? (Nichols and Jacobson, "Controlling queue delay",
+//! 2012.) A thread that shares its core, e.g. while the engine writes SSTables, may be busy for a
+//! few hundred milliseconds and then catch up, so only a longer busy period counts. Multiple
+//! threads steal work from each other, so their average is used. If the task that reads the socket
+//! is the bottleneck, the other threads are idle and nothing is rejected; QUIC flow control slows
+//! the senders instead.
 //!
-//! Only clients' requests are refused. What other nodes ask for belongs to requests that somebody has taken on already.
+//! Only client requests are rejected. Requests from other nodes belong to requests that were
+//! already admitted.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,150 +27,155 @@ use atoll_wire::{ErrorCode, Failure};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::fair_share::Share;
+use super::fair_share::UserPermit;
 use crate::clock::Clock;
 
-/// How often a node looks whether it keeps up, and for how much work it takes on when it does not.
+/// Interval at which a node checks whether it keeps up. An overloaded node admits as much work as
+/// it completes in this time.
 ///
-/// 100 ms: a tenth of a request's usual time, so what is taken on is answered in time, with room for a slower node among the
-/// owners. Less would take a burst for an overload.
-const LOOK: Duration = Duration::from_millis(100);
+/// 100 ms is a tenth of the usual request timeout, so admitted requests finish in time even if one
+/// owner is slower. A shorter interval would mistake bursts for overload.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// So long a thread must not have rested before anybody is refused.
+/// Time without idling after which requests are rejected.
 ///
-/// Measured with three nodes on two cores at half of their maximum, on a slow disk: after 100 ms already, 1.2 % were refused in vain;
-/// after 500 ms, what a move added had piled up so high that up to a quarter failed.
+/// Measured with three nodes on two cores at half of their maximum load, on a slow disk: with 100
+/// ms, 1.2 % of requests were rejected needlessly; with 500 ms, the extra load from a move built up
+/// so far that up to a quarter failed.
 const BUSY_MAX: Duration = Duration::from_millis(200);
 
-/// For so long after refusing, the first busy look is enough to refuse again: those who were refused try again, and what a
-/// node at four times its maximum takes on within [`BUSY_MAX`] keeps it busy for most of a second.
-const WARY: Duration = Duration::from_secs(2);
+/// Time after shedding during which a single busy sample restarts it. Rejected clients retry, and
+/// at four times its capacity a node admits enough work within [`BUSY_MAX`] to keep it busy for
+/// most of a second.
+const RECENT_OVERLOAD_WINDOW: Duration = Duration::from_secs(2);
 
-/// A thread that has rested for less than this part of the time has not: asking the system for what has arrived takes a
-/// moment, too.
-const REST_SHARE_MIN: u32 = 20;
+/// A thread that was idle for less than 1/N of the time counts as never idle, because polling for
+/// I/O also takes a little time.
+const IDLE_FRACTION_DIVISOR: u32 = 20;
 
-/// Requests that a node takes on however busy it is. As many as a few dozen callers that wait for their answers have under
-/// way: those slow down by themselves and need no refusal.
-pub const IN_WORK_ALWAYS: usize = 32;
+/// Number of concurrent requests that a node always admits. It covers a few dozen synchronous
+/// callers, which slow down on their own and need no rejection.
+pub const IN_FLIGHT_LIMIT_MIN: usize = 32;
 
-/// A bound above this is none any more.
-const IN_WORK_BOUND_MAX: usize = 4096;
+/// A limit above this value is removed entirely.
+const IN_FLIGHT_LIMIT_MAX: usize = 4096;
 
-/// What is taken on, and how much may be.
-pub(crate) struct LoadShedder(Mutex<State>);
+/// Tracks the in-flight client requests and their limit.
+pub(crate) struct LoadShedder(Mutex<ShedderState>);
 
-struct State {
-    in_work: usize,
-    /// Most that may be in work; without a bound while the node keeps up.
-    most: usize,
-    /// Since the last look.
-    ended: usize,
-    /// How many have ended in the best tenth of a second lately. Older ones count for less.
-    pace: usize,
-    looked: Instant,
-    /// Since when the thread has not rested; none: it did, until the last look.
+struct ShedderState {
+    in_flight: usize,
+    /// Maximum number of in-flight requests; `usize::MAX` while the node keeps up.
+    limit: usize,
+    /// Requests completed since the last sample.
+    completed: usize,
+    /// The recent peak of completions per 100 ms. It decays over time.
+    peak_throughput: usize,
+    sampled_at: Instant,
+    /// The time since which the thread has not been idle; `None` if it was idle in the last sample.
     busy_since: Option<Instant>,
-    /// Until when the first busy look is enough.
-    wary_until: Instant,
-    /// How long the thread had worked by then, all in all.
-    worked: Duration,
+    /// The time until which a single busy sample starts shedding.
+    recently_overloaded_until: Instant,
+    /// The thread's total busy time at the last sample.
+    busy_time: Duration,
 }
 
-/// A request that was taken on. Dropping it ends it.
-pub(crate) struct Taken {
-    by: Arc<LoadShedder>,
-    /// None for what another node has handed over: the user waited there.
-    _share: Option<Share>,
+/// The permit of an admitted request. Dropping it completes the request.
+pub(crate) struct AdmissionPermit {
+    shedder: Arc<LoadShedder>,
+    /// `None` for a forwarded request, which was already queued on the forwarding node.
+    _share: Option<UserPermit>,
 }
 
 impl LoadShedder {
     pub(crate) fn new(clock: &dyn Clock) -> Self {
-        let (looked, worked) = (clock.now(), clock.worked());
-        LoadShedder(Mutex::new(State {
-            in_work: 0,
-            most: usize::MAX,
-            ended: 0,
-            looked,
+        let (sampled_at, busy_time) = (clock.now(), clock.busy_time());
+        LoadShedder(Mutex::new(ShedderState {
+            in_flight: 0,
+            limit: usize::MAX,
+            completed: 0,
+            sampled_at,
             busy_since: None,
-            pace: 0,
-            wary_until: looked,
-            worked,
+            peak_throughput: 0,
+            recently_overloaded_until: sampled_at,
+            busy_time,
         }))
     }
 
-    /// Whether the thread came to rest lately.
+    /// Returns true if the thread was idle recently.
     pub(crate) fn keeps_up(&self) -> bool {
         self.0.lock().busy_since.is_none()
     }
 
-    /// Takes a client's request on, whose turn it is, or refuses it.
-    pub(crate) fn take_on(
+    /// Admits or rejects a client request that has passed fair queueing.
+    pub(crate) fn admit(
         self: &Arc<Self>,
-        share: Option<Share>,
+        share: Option<UserPermit>,
         clock: &dyn Clock,
-    ) -> Result<Taken, Failure> {
+    ) -> Result<AdmissionPermit, Failure> {
         let now = clock.now();
         let mut state = self.0.lock();
-        if now >= state.looked + LOOK {
-            state.look(now, clock.worked());
+        if now >= state.sampled_at + SAMPLE_INTERVAL {
+            state.sample(now, clock.busy_time());
         }
-        if state.in_work >= state.most {
+        if state.in_flight >= state.limit {
             return Err(overloaded());
         }
-        state.in_work += 1;
+        state.in_flight += 1;
         drop(state);
-        Ok(Taken { by: self.clone(), _share: share })
+        Ok(AdmissionPermit { shedder: self.clone(), _share: share })
     }
 }
 
-impl State {
-    /// Looks whether the thread has rested since the last time.
-    fn look(&mut self, now: Instant, worked: Duration) {
-        let time = now - self.looked;
-        let rested = time.saturating_sub(worked.saturating_sub(self.worked));
-        let was_bound = self.most < usize::MAX;
-        self.busy_since = match rested * REST_SHARE_MIN >= time {
+impl ShedderState {
+    /// Checks whether the thread was idle since the last sample, and updates the limit.
+    fn sample(&mut self, now: Instant, busy_time: Duration) {
+        let time = now - self.sampled_at;
+        let idle = time.saturating_sub(busy_time.saturating_sub(self.busy_time));
+        let was_bound = self.limit < usize::MAX;
+        self.busy_since = match idle * IDLE_FRACTION_DIVISOR >= time {
             true => None,
-            false => self.busy_since.or(Some(self.looked)),
+            false => self.busy_since.or(Some(self.sampled_at)),
         };
-        let is_wary = now < self.wary_until;
-        let is_busy = |since| was_bound || is_wary || now - since >= BUSY_MAX;
-        let ended = self.ended as u128 * LOOK.as_nanos() / time.as_nanos();
-        // a tenth of a second in which others had the core says nothing of what the node can do
-        self.pace = usize::try_from(ended).unwrap_or(usize::MAX).max(self.pace - self.pace / 8);
-        self.most = if !self.busy_since.is_some_and(is_busy) {
-            // step by step: those who were refused come back all at once
-            if self.most < IN_WORK_BOUND_MAX { self.most + self.most / 4 } else { usize::MAX }
+        let was_recently_overloaded = now < self.recently_overloaded_until;
+        let is_busy = |since| was_bound || was_recently_overloaded || now - since >= BUSY_MAX;
+        let completed = self.completed as u128 * SAMPLE_INTERVAL.as_nanos() / time.as_nanos();
+        // Use the peak: an interval in which other processes had the core understates the node's
+        // capacity.
+        self.peak_throughput = usize::try_from(completed)
+            .unwrap_or(usize::MAX)
+            .max(self.peak_throughput - self.peak_throughput / 8);
+        self.limit = if !self.busy_since.is_some_and(is_busy) {
+            // Raise the limit gradually, because rejected clients all retry at once.
+            if self.limit < IN_FLIGHT_LIMIT_MAX { self.limit + self.limit / 4 } else { usize::MAX }
         } else {
-            self.pace.max(IN_WORK_ALWAYS)
+            self.peak_throughput.max(IN_FLIGHT_LIMIT_MIN)
         };
-        match (was_bound, self.most < usize::MAX) {
-            (false, true) => tracing::warn!(
-                at_a_time = self.most,
-                "asked for more than can be done: refusing some"
-            ),
-            (true, false) => tracing::info!("keeps up again: refusing nothing"),
+        match (was_bound, self.limit < usize::MAX) {
+            (false, true) => {
+                tracing::warn!(limit = self.limit, "overloaded: shedding client requests")
+            }
+            (true, false) => tracing::info!("no longer overloaded: stopped shedding requests"),
             (true, true) | (false, false) => {}
         }
-        if self.most < usize::MAX {
-            self.wary_until = now + WARY;
+        if self.limit < usize::MAX {
+            self.recently_overloaded_until = now + RECENT_OVERLOAD_WINDOW;
         }
-        (self.ended, self.looked, self.worked) = (0, now, worked);
+        (self.completed, self.sampled_at, self.busy_time) = (0, now, busy_time);
     }
 }
 
-impl Drop for Taken {
+impl Drop for AdmissionPermit {
     fn drop(&mut self) {
-        let mut state = self.by.0.lock();
-        state.in_work -= 1;
-        state.ended += 1;
+        let mut state = self.shedder.0.lock();
+        state.in_flight -= 1;
+        state.completed += 1;
     }
 }
 
-/// Cheap, because there may be many.
+/// Returns the overload error. It must be cheap to build, as there may be many.
 fn overloaded() -> Failure {
-    let detail = "the node is asked for more than it can do; try again in a moment";
-    let retry_after_ms = LOOK.as_millis() as u32;
+    let detail = "the node is overloaded; try again in a moment";
+    let retry_after_ms = SAMPLE_INTERVAL.as_millis() as u32;
     Failure { retry_after_ms, ..Failure::refused(ErrorCode::Overloaded, detail) }
 }

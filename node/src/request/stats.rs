@@ -1,8 +1,10 @@
-//! Request statistics: how many requests this node coordinates, how long they take, how many miss their quorum.
+//! Request statistics: the number and latency of the requests that this node coordinates, and how
+//! many miss their quorum.
 //!
-//! Counted where they end ([`crate::coordinate`]), whether they came alone or among many; one that was handed over is
-//! counted where it was coordinated. Always on and without a lock: an end costs one addition and a look at the clock.
-//! All counts are since the start of the node. Whoever wants rates looks twice.
+//! Requests are counted when they complete ([`crate::coordinate`]), whether sent alone or in a
+//! batch. A forwarded request is counted by the node that coordinates it. Counting is always on and
+//! lock-free, and costs one addition and one clock read. All counts are cumulative since startup;
+//! sample them twice to compute rates.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -10,15 +12,15 @@ use std::{
 };
 
 use atoll_wire::{
-    ErrorCode, Failure, Found, Outcome, Times,
-    times::{TIMES_BUCKETS, bucket},
+    ErrorCode, Failure, ReadResponse, ReplicaOutcome, SparseHistogram,
+    histogram::{HISTOGRAM_BUCKETS, bucket},
 };
 
-/// All that is counted.
+/// A node's request counters and latency histograms.
 #[derive(Default)]
 pub(crate) struct RequestStats {
-    writes: Lap,
-    reads: Lap,
+    writes: LatencyHistogram,
+    reads: LatencyHistogram,
     unmet: AtomicU64,
     reads_behind: AtomicU64,
     write_count: AtomicU64,
@@ -44,21 +46,22 @@ impl RequestStats {
         self.read_count.load(Ordering::Relaxed)
     }
 
-    /// A write was answered as asked, after this time.
-    pub(crate) fn wrote(&self, after: Duration) {
-        self.writes.add(after);
+    /// Records the latency of a successful write.
+    pub(crate) fn record_write(&self, latency: Duration) {
+        self.writes.add(latency);
     }
 
-    /// A read was answered as asked, after this time.
-    pub(crate) fn read(&self, after: Duration, found: &Found) {
-        self.reads.add(after);
-        if found.receipt.replicas.iter().any(|replica| replica.outcome == Outcome::Behind) {
+    /// Records the latency of a successful read, and whether a replica was stale.
+    pub(crate) fn record_read(&self, latency: Duration, found: &ReadResponse) {
+        self.reads.add(latency);
+        if found.receipt.replicas.iter().any(|replica| replica.outcome == ReplicaOutcome::Behind) {
             self.reads_behind.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// A request was not answered as asked. What is wrong with the request itself does not count.
-    pub(crate) fn missed(&self, failure: &Failure) {
+    /// Counts a request that missed its quorum, deadline or session guarantee. Invalid requests are
+    /// not counted.
+    pub(crate) fn record_failure(&self, failure: &Failure) {
         let unmet = matches!(
             failure.code,
             ErrorCode::WriteQuorumNotMet
@@ -73,42 +76,44 @@ impl RequestStats {
         }
     }
 
-    /// How long writes took.
-    pub(crate) fn write_times(&self) -> Times {
+    /// Returns the write latency histogram.
+    pub(crate) fn write_times(&self) -> SparseHistogram {
         self.writes.times()
     }
 
-    /// How long reads took.
-    pub(crate) fn read_times(&self) -> Times {
+    /// Returns the read latency histogram.
+    pub(crate) fn read_times(&self) -> SparseHistogram {
         self.reads.times()
     }
 
-    /// Requests that missed what was asked.
+    /// Returns the number of requests that missed their quorum, deadline or session guarantee.
     pub(crate) fn unmet(&self) -> u64 {
         self.unmet.load(Ordering::Relaxed)
     }
 
-    /// Reads in which an owner knew less than was found.
+    /// Returns the number of reads that found a stale owner.
     pub(crate) fn reads_behind(&self) -> u64 {
         self.reads_behind.load(Ordering::Relaxed)
     }
 }
 
-/// Requests of one sort, by how long they took.
-struct Lap([AtomicU64; TIMES_BUCKETS]);
+/// A lock-free latency histogram for one type of request.
+struct LatencyHistogram([AtomicU64; HISTOGRAM_BUCKETS]);
 
-impl Default for Lap {
+impl Default for LatencyHistogram {
     fn default() -> Self {
-        Lap([const { AtomicU64::new(0) }; TIMES_BUCKETS])
+        LatencyHistogram([const { AtomicU64::new(0) }; HISTOGRAM_BUCKETS])
     }
 }
 
-impl Lap {
+impl LatencyHistogram {
     fn add(&self, time: Duration) {
         self.0[bucket(time)].fetch_add(1, Ordering::Relaxed);
     }
 
-    fn times(&self) -> Times {
-        Times::of(std::array::from_fn(|index| self.0[index].load(Ordering::Relaxed)))
+    fn times(&self) -> SparseHistogram {
+        SparseHistogram::from_counts(std::array::from_fn(|index| {
+            self.0[index].load(Ordering::Relaxed)
+        }))
     }
 }

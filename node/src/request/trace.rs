@@ -1,10 +1,12 @@
-//! Request tracing: requests of which somebody wants to see each step.
+//! Request tracing: records the individual steps of selected requests.
 //!
-//! Tracing is asked for in the envelope, request by request. Whoever works on one says [`Traces::note`] where something has
-//! happened; for all other requests that is a comparison of two bytes. What other nodes have noted comes with their answers
-//! ([`Traces::note_of_others`]). When the answer leaves, the trace goes along in its receipt.
+//! A client enables tracing per request in the envelope. Handlers call [`Traces::record`] at each
+//! step, which costs a single comparison for untraced requests. Steps recorded by other nodes
+//! arrive with their responses ([`Traces::merge_remote`]). The trace is returned in the reply's
+//! receipt.
 //!
-//! A node traces at most [`TRACES_MAX`] requests at a time; of any beyond that it notes nothing, and says so.
+//! A node traces at most [`TRACES_MAX`] requests at a time. For further requests it records nothing
+//! and reports that in the trace.
 
 use std::{
     collections::BTreeMap,
@@ -15,31 +17,31 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_wire::{Deed, Reply, Step, Trace};
+use atoll_wire::{Reply, Trace, TraceEvent, TraceStep};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
     clock::Clock,
-    request::{Due, micros},
+    request::{RequestContext, micros},
 };
 
-/// Requests that a node traces at the same time. A trace takes up to 5 KiB while its request is under way; tracing is for
-/// looking closely at a few, not for watching all.
+/// Maximum number of requests traced concurrently. A trace takes up to 5 KiB while its request is
+/// in flight; tracing is meant for inspecting a few requests, not for monitoring all.
 pub const TRACES_MAX: usize = 64;
 
-/// Whether the steps of a request are noted.
+/// The tracing state of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Traced {
-    /// Nobody wants to see them.
-    No,
-    /// Somebody does, and there was no room.
-    NoRoom,
-    /// Under this number.
-    As(u64),
+pub(crate) enum TraceHandle {
+    /// Tracing was not requested.
+    Off,
+    /// Tracing was requested, but too many traces are in progress.
+    LimitReached,
+    /// The request is traced under this ID.
+    Active(u64),
 }
 
-/// The traces of requests under way.
+/// The traces of in-flight requests.
 pub(crate) struct Traces {
     id: NodeId,
     clock: Arc<dyn Clock>,
@@ -52,46 +54,47 @@ impl Traces {
         Traces { id, clock, next: AtomicU64::new(0), live: Mutex::default() }
     }
 
-    /// Something has happened to a request.
-    pub(crate) fn note(&self, due: Due, deed: Deed) {
-        self.note_as(due.traced, deed, None);
+    /// Records a step of a request.
+    pub(crate) fn record(&self, ctx: RequestContext, event: TraceEvent) {
+        self.push_event(ctx.traced, event, None);
     }
 
-    /// Something has happened between us and another node.
-    pub(crate) fn note_with(&self, due: Due, deed: Deed, peer: NodeId) {
-        self.note_as(due.traced, deed, Some(peer));
+    /// Records a step that involves another node.
+    pub(crate) fn record_with_peer(&self, ctx: RequestContext, event: TraceEvent, peer: NodeId) {
+        self.push_event(ctx.traced, event, Some(peer));
     }
 
-    fn note_as(&self, traced: Traced, deed: Deed, peer: Option<NodeId>) {
-        let Traced::As(number) = traced else { return };
+    fn push_event(&self, traced: TraceHandle, event: TraceEvent, peer: Option<NodeId>) {
+        let TraceHandle::Active(number) = traced else { return };
         let now = self.clock.now();
         let (node, peer) = (self.id.0, peer.map(|peer| peer.0));
-        self.change(number, |trace, began| {
-            trace.push(Step { node, micros: micros(began, now), deed, peer });
+        self.change(number, |trace, started_at| {
+            trace.push(TraceStep { node, micros: micros(started_at, now), event, peer });
         });
     }
 
-    /// What another node has noted of a request.
-    pub(crate) fn note_of_others(&self, due: Due, theirs: Option<Box<Trace>>) {
-        if let (Traced::As(number), Some(theirs)) = (due.traced, theirs) {
-            self.change(number, |trace, _| trace.absorb(*theirs));
+    /// Adds the steps that another node recorded for the request.
+    pub(crate) fn merge_remote(&self, ctx: RequestContext, remote: Option<Box<Trace>>) {
+        if let (TraceHandle::Active(number), Some(remote)) = (ctx.traced, remote) {
+            self.change(number, |trace, _| trace.absorb(*remote));
         }
     }
 
-    fn begin(&self, now: Instant) -> Traced {
+    fn begin(&self, now: Instant) -> TraceHandle {
         let mut live = self.live.lock();
         if live.len() >= TRACES_MAX {
-            return Traced::NoRoom;
+            return TraceHandle::LimitReached;
         }
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         live.insert(number, (now, Trace::default()));
-        Traced::As(number)
+        TraceHandle::Active(number)
     }
 
     fn change(&self, number: u64, change: impl FnOnce(&mut Trace, Instant)) {
         let mut live = self.live.lock();
-        if let Some((began, trace)) = live.get_mut(&number) {
-            change(trace, *began); // otherwise the answer has left, and this went on in the background
+        if let Some((started_at, trace)) = live.get_mut(&number) {
+            // Otherwise the reply was already sent and this is background work.
+            change(trace, *started_at);
         }
     }
 
@@ -101,56 +104,58 @@ impl Traces {
     }
 }
 
-/// A request that is traced, until its answer leaves or nobody waits for it any more.
-pub(crate) struct Tracing {
+/// Keeps a request's trace open until the reply is sent or the request is dropped.
+pub(crate) struct TraceGuard {
     traces: Arc<Traces>,
-    traced: Traced,
+    traced: TraceHandle,
 }
 
-impl Tracing {
-    /// Begins with a request that came at this time.
+impl TraceGuard {
+    /// Starts tracing a request that arrived at the given time.
     pub(crate) fn begin(traces: &Arc<Traces>, arrived: Instant) -> Self {
-        let tracing = Tracing { traces: traces.clone(), traced: traces.begin(arrived) };
-        if let Traced::As(number) = tracing.traced {
-            let step = Step { node: traces.id.0, micros: 0, deed: Deed::Arrived, peer: None };
+        let tracing = TraceGuard { traces: traces.clone(), traced: traces.begin(arrived) };
+        if let TraceHandle::Active(number) = tracing.traced {
+            let step =
+                TraceStep { node: traces.id.0, micros: 0, event: TraceEvent::Arrived, peer: None };
             traces.change(number, |trace, _| trace.push(step));
         }
         tracing
     }
 
-    /// Under which number.
-    pub(crate) fn traced(&self) -> Traced {
+    /// Returns the handle for recording steps.
+    pub(crate) fn traced(&self) -> TraceHandle {
         self.traced
     }
 
-    /// The answer, with what was noted.
+    /// Ends the trace and attaches it to the reply.
     pub(crate) fn end(self, mut reply: Reply) -> Reply {
-        self.traces.note_as(self.traced, Deed::Replied, None);
+        self.traces.push_event(self.traced, TraceEvent::Replied, None);
         let own = match self.traced {
-            Traced::As(number) => self.traces.end(number).unwrap_or_default(),
-            Traced::No | Traced::NoRoom => {
+            TraceHandle::Active(number) => self.traces.end(number).unwrap_or_default(),
+            TraceHandle::Off | TraceHandle::LimitReached => {
                 Trace { untraced: vec![self.traces.id.0], ..Trace::default() }
             }
         };
-        if let Some(place) = place_in(&mut reply) {
-            let of_others = place.take();
-            let trace = place.insert(Box::new(own));
-            trace.absorb(of_others.map(|trace| *trace).unwrap_or_default());
+        if let Some(slot) = trace_slot(&mut reply) {
+            let remote = slot.take();
+            let trace = slot.insert(Box::new(own));
+            trace.absorb(remote.map(|trace| *trace).unwrap_or_default());
         }
         reply
     }
 }
 
-impl Drop for Tracing {
+impl Drop for TraceGuard {
     fn drop(&mut self) {
-        if let Traced::As(number) = self.traced {
+        if let TraceHandle::Active(number) = self.traced {
             drop(self.traces.end(number));
         }
     }
 }
 
-/// Where a trace travels. A failure without a receipt has none: it came before anything was planned.
-fn place_in(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
+/// Returns the reply's trace field. A failure without a receipt has none, since it occurred before
+/// planning.
+fn trace_slot(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
     match reply {
         Reply::Written(stored) => Some(&mut stored.receipt.trace),
         Reply::Found(found) => Some(&mut found.receipt.trace),
@@ -164,7 +169,7 @@ fn place_in(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
         | Reply::Many(_)
         | Reply::Listed(_)
         | Reply::Explained(_)
-        | Reply::Legs(_)
+        | Reply::HopLatencies(_)
         | Reply::RepairStatus(_)
         | Reply::RepairRun(_)
         | Reply::Dumped(_)
@@ -178,7 +183,7 @@ fn place_in(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
         | Reply::Copied(_)
         | Reply::Covering(_)
         | Reply::Collected(_)
-        | Reply::Remains(_)
+        | Reply::Residual(_)
         | Reply::Scanned(_)
         | Reply::Batched(_)
         | Reply::Recalled(_)

@@ -1,101 +1,106 @@
-//! Recovery from a lost majority: the directory of a stopped node, opened so that its membership log can go on alone.
+//! Offline recovery from a lost Raft quorum: opens a stopped node's directory so that its
+//! membership log can restart with a single voter.
 //!
-//! What is decided here is said at [`recover`]; this file opens and closes what it works on. The directory is locked, so a
-//! node that runs is not touched.
+//! [`recover`] documents the procedure; this module only opens and closes the storage. The
+//! directory lock ensures that a running node is not modified.
 
 use std::{path::PathBuf, sync::Arc, thread::JoinHandle};
 
 use atoll_ring::{ClusterId, Epoch, View};
-use atoll_wire::Access;
+use atoll_wire::AccessControl;
 
 use crate::{
     backup::restore_access,
     config::NodeConfig,
-    membership::raft::{CannotRecover, recover},
-    run::{RunError, stored_view},
+    membership::raft::{RecoverError, recover},
+    run::{NodeRunError, stored_view},
     storage::{
         Store,
-        commit::Disk,
-        directory::{Directory, DirectoryError},
+        commit::CommitQueue,
+        directory::{DataDirectory, DirectoryError},
         engine::EngineStore,
     },
 };
 
-/// Why nothing was recovered. Nothing was changed.
+/// The reason that recovery failed. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    /// The directory cannot be opened: it is another node's, or the node runs.
+    /// The directory cannot be opened, e.g. because it belongs to another node or the node is
+    /// running.
     #[error(transparent)]
-    Open(#[from] RunError),
-    /// The log cannot go on from here.
+    Open(#[from] NodeRunError),
+    /// The log cannot be restarted from this data.
     #[error(transparent)]
-    Cannot(#[from] CannotRecover),
-    /// There is nothing.
-    #[error("{} holds no data of a node", .0.display())]
-    Nothing(PathBuf),
+    Rejected(#[from] RecoverError),
+    /// The directory contains no node data.
+    #[error("{} contains no node data", .0.display())]
+    NoData(PathBuf),
 }
 
-/// A node's log, before it goes on alone.
-pub struct Recovery {
+/// A stopped node's data, opened for quorum recovery.
+pub struct QuorumRecovery {
     config: NodeConfig,
     cluster: ClusterId,
     view: View,
-    disk: Disk,
+    disk: CommitQueue,
     writer: JoinHandle<()>,
-    _directory: Directory,
+    _directory: DataDirectory,
 }
 
-impl Recovery {
+impl QuorumRecovery {
     /// Opens the data of a node of this cluster.
     ///
     /// # Errors
     /// See [`RecoveryError`].
-    pub fn open(config: NodeConfig, cluster: ClusterId) -> Result<Recovery, RecoveryError> {
+    pub fn open(config: NodeConfig, cluster: ClusterId) -> Result<QuorumRecovery, RecoveryError> {
         if !config.data.join("identity").is_file() {
-            return Err(RecoveryError::Nothing(config.data)); // opening would make a new one
+            // Opening would create a new data directory.
+            return Err(RecoveryError::NoData(config.data));
         }
-        let directory = Directory::open(&config.data, cluster, config.node, false)
-            .map_err(|error: DirectoryError| RunError::from(error))?;
+        let directory = DataDirectory::open(&config.data, cluster, config.node, false)
+            .map_err(|error: DirectoryError| NodeRunError::from(error))?;
         let engine = EngineStore::open(&directory.store())
-            .map_err(|source| RunError::Engine { store: directory.store(), source })?;
+            .map_err(|source| NodeRunError::Engine { store: directory.store(), source })?;
         let store: Arc<dyn Store> = Arc::new(engine);
-        let mark = directory.mark().map_err(RunError::from)?;
-        let (disk, writer) = Disk::on_thread(store, Some(mark)).map_err(RunError::from)?;
+        let mark = directory.mark().map_err(NodeRunError::from)?;
+        let (disk, writer) =
+            CommitQueue::on_thread(store, Some(mark)).map_err(NodeRunError::from)?;
         let view =
-            stored_view(disk.guard()).map_err(RunError::from)?.ok_or(CannotRecover::NoView)?;
-        Ok(Recovery { config, cluster, view, disk, writer, _directory: directory })
+            stored_view(disk.guard()).map_err(NodeRunError::from)?.ok_or(RecoverError::NoView)?;
+        Ok(QuorumRecovery { config, cluster, view, disk, writer, _directory: directory })
     }
 
-    /// The view that the log would go on from.
+    /// Returns the view from which the log would restart.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// Returns the grants and revocations that the node has.
+    /// Returns the node's stored grants and revocations.
     ///
     /// # Errors
     /// They cannot be read.
-    pub fn access(&self) -> Result<Access, RecoveryError> {
-        Ok(restore_access::stored(&self.disk).map_err(RunError::from)?)
+    pub fn access(&self) -> Result<AccessControl, RecoveryError> {
+        Ok(restore_access::stored(&self.disk).map_err(NodeRunError::from)?)
     }
 
     /// Adds revocations and removed grants that only the lost nodes may have had.
     ///
     /// # Errors
     /// The storage failed.
-    pub async fn apply_removals(&self, recorded: &Access) -> Result<(), RecoveryError> {
+    pub async fn apply_removals(&self, recorded: &AccessControl) -> Result<(), RecoveryError> {
         let mut access = self.access()?;
         access.join(&recorded.removals());
-        Ok(restore_access::store(&self.disk, &access).await.map_err(RunError::from)?)
+        Ok(restore_access::store(&self.disk, &access).await.map_err(NodeRunError::from)?)
     }
 
-    /// Lets the log go on alone. Gives the epoch that says so; the node's next start leads at once.
+    /// Restarts the log with this node as its only voter, and returns the resulting epoch. The node
+    /// becomes leader at its next start.
     ///
     /// # Errors
-    /// [`RecoveryError::Cannot`].
+    /// [`RecoveryError::Rejected`].
     pub async fn commit(self, at_ms: u64) -> Result<Epoch, RecoveryError> {
-        let Recovery { config, cluster, disk, writer, .. } = self;
+        let QuorumRecovery { config, cluster, disk, writer, .. } = self;
         let epoch = recover(&disk, cluster, config.node, at_ms).await;
         disk.close();
         tokio::task::spawn_blocking(move || writer.join()).await.ok();

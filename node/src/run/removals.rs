@@ -1,7 +1,7 @@
-//! The node's [removal record](atoll_transport::removal_record), kept beside its key.
+//! The node's [removal record](atoll_transport::removal_record), stored next to its private key.
 //!
-//! It protects revocations when the data directory is rolled back and no peer can report them. The
-//! folder may be read-only; the node then runs without a record.
+//! It preserves revocations when the data directory is rolled back and no peer can report them. If
+//! the key's directory is read-only, the node runs without a record.
 
 use std::path::PathBuf;
 
@@ -11,12 +11,14 @@ use crate::{config::NodeConfig, node::Node, storage::StoreError};
 
 /// Applies the record to a node that does not serve yet, and spawns the task that updates it.
 pub(super) async fn apply_and_follow(node: &Node, config: &NodeConfig) -> Result<(), StoreError> {
-    let folder = removal_record::folder_of(&config.key);
-    let path: PathBuf = removal_record::path(folder, node.view().cluster());
+    let dir = removal_record::parent_dir(&config.key);
+    let path: PathBuf = removal_record::path(dir, node.view().cluster());
     match removal_record::load(&path) {
         Ok(Some(recorded)) => node.apply_removals(&recorded).await?,
         Ok(None) => {}
-        Err(error) => tracing::warn!(%error, "starting with the revocations in the store only"),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the removal record; using only the revocations in the store")
+        }
     }
     let mut changes = node.access();
     tokio::spawn(async move {
@@ -24,7 +26,8 @@ pub(super) async fn apply_and_follow(node: &Node, config: &NodeConfig) -> Result
             let (path, access) = (path.clone(), changes.borrow_and_update().clone());
             let update = move || removal_record::update(&path, &access);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(update).await {
-                tracing::warn!(%error, "revocations are kept in the data directory only");
+                tracing::warn!(%error, "cannot update the removal record; revocations are stored only in the \
+                         data directory");
             }
             if changes.changed().await.is_err() {
                 return;

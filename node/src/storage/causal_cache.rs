@@ -1,69 +1,71 @@
-//! What is known of records without reading them: their causal parts, in memory up to a bound.
+//! A bounded in-memory cache of the causal parts of records, which avoids reading them.
 //!
-//! A value that is replaced need not be read, and whether two owners hold the same can be told by a hash. Both are the usual case,
-//! so [`Disk`](super::commit::Disk) keeps an outline of records that were written or compared lately. Whatever is written to a record takes its outline
-//! away in the same breath; whoever knows the new one puts it there.
+//! A value that is being replaced need not be read, and two replicas can be compared by digest.
+//! Both cases are common, so [`CommitQueue`](super::commit::CommitQueue) caches a causal summary of
+//! recently written or compared records. Any write to a record atomically invalidates its entry,
+//! and the writer may then insert the new one.
 
-use atoll_antientropy::{CausalPart, Digest, State};
+use atoll_antientropy::{CausalPart, CrdtState, Digest};
 use bytes::Bytes;
 use quick_cache::{Weighter, sync::Cache};
 
-use super::{record::Note, summary::Summary};
+use super::{record::LocalNote, summary::RecordSummary};
 
-/// Bytes that all outlines take together, with their names: those of some sixty thousand keys.
+/// Maximum size of the cache, including row keys: about 60,000 keys.
 const BYTES_MAX: u64 = 16 << 20;
 
-/// What an entry takes beside its bytes: two allocations, and its place in the table.
+/// Overhead per entry: two allocations and a table slot.
 const ENTRY_BYTES: u64 = 128;
 
-/// Outlines that are longer, of counters with many sessions, are not worth the room.
-const OUTLINE_BYTES_MAX: usize = 1 << 10;
+/// Larger summaries, such as those of counters with many sessions, are not cached.
+const SUMMARY_BYTES_MAX: usize = 1 << 10;
 
 /// A record without the payloads of its values.
-pub struct Outline {
-    /// As in the [record](super::record::Record).
-    pub note: Option<Note>,
+pub struct CausalSummary {
+    /// See [`StoredRecord::note`](super::record::StoredRecord::note).
+    pub note: Option<LocalNote>,
     /// The state without payloads.
     pub part: CausalPart,
-    /// What is said of it in the row of digests.
-    pub summary: Summary,
-    /// How many bytes the state has, payloads included.
+    /// The content of the record's digest row.
+    pub summary: RecordSummary,
+    /// The encoded size of the state, including payloads.
     pub bytes: usize,
 }
 
-/// Outlines by the names of their rows.
-pub(super) struct CausalCache(Cache<Box<[u8]>, Bytes, Weight>);
+/// Causal summaries by row key.
+pub(super) struct CausalCache(Cache<Box<[u8]>, Bytes, CacheWeigher>);
 
 #[derive(Clone)]
-struct Weight;
+struct CacheWeigher;
 
-impl Weighter<Box<[u8]>, Bytes> for Weight {
-    fn weight(&self, row: &Box<[u8]>, outline: &Bytes) -> u64 {
-        ENTRY_BYTES + (row.len() + outline.len()) as u64
+impl Weighter<Box<[u8]>, Bytes> for CacheWeigher {
+    fn weight(&self, row: &Box<[u8]>, causal_summary: &Bytes) -> u64 {
+        ENTRY_BYTES + (row.len() + causal_summary.len()) as u64
     }
 }
 
 impl Default for CausalCache {
     fn default() -> Self {
         let items = (BYTES_MAX / (2 * ENTRY_BYTES)) as usize;
-        CausalCache(Cache::with_weighter(items, BYTES_MAX, Weight))
+        CausalCache(Cache::with_weighter(items, BYTES_MAX, CacheWeigher))
     }
 }
 
 impl CausalCache {
-    pub(super) fn get(&self, row: &[u8]) -> Option<Outline> {
-        Outline::decode(&self.0.get(row)?) // one that could not be read would be none: then the record is
+    pub(super) fn get(&self, row: &[u8]) -> Option<CausalSummary> {
+        // An undecodable entry counts as a miss, so the record is read instead.
+        CausalSummary::decode(&self.0.get(row)?)
     }
 
-    /// The digest alone.
+    /// Returns only the cached digest.
     pub(super) fn digest(&self, row: &[u8]) -> Option<Digest> {
-        self.0.get(row).and_then(|outline| Some(Digest(*outline.first_chunk()?)))
+        self.0.get(row).and_then(|causal_summary| Some(Digest(*causal_summary.first_chunk()?)))
     }
 
-    pub(super) fn keep(&self, row: &[u8], outline: &Outline) {
-        let outline = outline.encode();
-        if outline.len() <= OUTLINE_BYTES_MAX {
-            self.0.insert(row.into(), outline.into());
+    pub(super) fn insert(&self, row: &[u8], causal_summary: &CausalSummary) {
+        let causal_summary = causal_summary.encode();
+        if causal_summary.len() <= SUMMARY_BYTES_MAX {
+            self.0.insert(row.into(), causal_summary.into());
         }
     }
 
@@ -71,25 +73,33 @@ impl CausalCache {
         self.0.clear();
     }
 
-    pub(super) fn forget(&self, row: &[u8]) {
+    pub(super) fn remove(&self, row: &[u8]) {
         self.0.remove(row);
     }
 }
 
-impl Outline {
-    /// Of a state as it lies in a record; none for kinds that have no causal part of their own.
-    pub fn of(note: Option<&Note>, state: &State, summary: Summary, bytes: usize) -> Option<Self> {
-        Some(Outline { note: note.copied(), part: state.causal_part()?, summary, bytes })
+impl CausalSummary {
+    /// Builds the summary of a record's state. Returns `None` for kinds without a separate causal
+    /// part.
+    pub fn new(
+        note: Option<&LocalNote>,
+        state: &CrdtState,
+        summary: RecordSummary,
+        bytes: usize,
+    ) -> Option<Self> {
+        Some(CausalSummary { note: note.copied(), part: state.causal_part()?, summary, bytes })
     }
 
+    /// Encodes the summary:
+    ///
     /// ```text
-    ///   digest, 16 bytes | length of the state, 4 | flags, 1 | note, if there is | causal part
+    ///   digest, 16 bytes | length of the state, 4 | flags, 1 | optional note | causal part
     /// ```
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(192);
         out.extend_from_slice(&self.summary.digest.0);
         out.extend_from_slice(&u32::try_from(self.bytes).unwrap_or(u32::MAX).to_le_bytes());
-        out.push(Note::flag(self.note.as_ref()));
+        out.push(LocalNote::flag(self.note.as_ref()));
         if let Some(note) = &self.note {
             note.encode_into(&mut out);
         }
@@ -102,11 +112,11 @@ impl Outline {
         let (digest, rest) = encoded.split_first_chunk()?;
         let (bytes, rest) = rest.split_first_chunk()?;
         let (flags, rest) = rest.split_first()?;
-        let (note, part) = rest.split_at_checked(Note::bytes(*flags)?)?;
+        let (note, part) = rest.split_at_checked(LocalNote::bytes(*flags)?)?;
         let part = CausalPart::decode(&encoded.slice_ref(part)).ok()?;
-        Some(Outline {
-            note: Note::decode(note).ok()?,
-            summary: Summary { digest: Digest(*digest), lifetime: part.lifetime() },
+        Some(CausalSummary {
+            note: LocalNote::decode(note).ok()?,
+            summary: RecordSummary { digest: Digest(*digest), lifetime: part.lifetime() },
             part,
             bytes: u32::from_le_bytes(*bytes) as usize,
         })
@@ -115,43 +125,43 @@ impl Outline {
 
 #[cfg(test)]
 mod tests {
-    use atoll_antientropy::{Actor, Context, DotNote, Event};
+    use atoll_antientropy::{Actor, CausalContext, DotEvent, DotNote};
 
     use super::*;
 
-    fn outline(value: &'static [u8], note: Option<&Note>) -> Outline {
-        let event = Event::alone(Actor::new(1, 0), 5);
-        let state = State::put(&Context::new(), event, Bytes::from_static(value));
+    fn causal_summary(value: &'static [u8], note: Option<&LocalNote>) -> CausalSummary {
+        let event = DotEvent::single(Actor::new(1, 0), 5);
+        let state = CrdtState::put(&CausalContext::new(), event, Bytes::from_static(value));
         let bytes = state.encode().len();
-        Outline::of(note, &state, Summary::of(&state), bytes).expect("a register has one")
+        CausalSummary::new(note, &state, RecordSummary::from_state(&state), bytes)
+            .expect("a register has a causal part")
     }
 
-    /// An outline comes back as it was kept, small whatever the value has, and goes when it is forgotten.
+    /// The entry is small regardless of the value's size.
     #[test]
-    fn an_outline_comes_back() {
+    fn cached_summary_round_trips_until_it_is_removed() {
         let actor = Actor::new(1, 0);
         let note = DotNote { actor, last: 5, unclean_starts: 1, role_changes: 0 };
-        let note = Note::Dot(note);
+        let note = LocalNote::Dot(note);
         let cache = CausalCache::default();
         for (row, note) in [(b"a", None), (b"b", Some(&note))] {
-            let kept = outline(&[7; 10_000], note);
-            assert!(kept.encode().len() < 128);
-            cache.keep(row, &kept);
-            let found = cache.get(row).expect("it was kept");
-            assert_eq!((found.note.as_ref(), found.bytes), (note, kept.bytes));
-            assert_eq!((&found.part, found.summary), (&kept.part, kept.summary));
-            assert_eq!(cache.digest(row), Some(kept.summary.digest));
+            let cached = causal_summary(&[7; 10_000], note);
+            assert!(cached.encode().len() < 128);
+            cache.insert(row, &cached);
+            let found = cache.get(row).expect("the entry is cached");
+            assert_eq!((found.note.as_ref(), found.bytes), (note, cached.bytes));
+            assert_eq!((&found.part, found.summary), (&cached.part, cached.summary));
+            assert_eq!(cache.digest(row), Some(cached.summary.digest));
         }
-        cache.forget(b"a");
+        cache.remove(b"a");
         assert!(cache.get(b"a").is_none() && cache.get(b"b").is_some());
     }
 
-    /// However many records there are, their outlines take no more than the bound.
     #[test]
-    fn outlines_have_a_bound() {
-        let (cache, kept) = (CausalCache::default(), outline(b"v", None));
+    fn cache_size_stays_within_its_bound() {
+        let (cache, cached) = (CausalCache::default(), causal_summary(b"v", None));
         for row in 0..200_000u32 {
-            cache.keep(&row.to_le_bytes(), &kept);
+            cache.insert(&row.to_le_bytes(), &cached);
         }
         assert!(cache.0.weight() <= BYTES_MAX && cache.0.len() > 10_000, "{}", cache.0.len());
     }

@@ -1,18 +1,21 @@
-//! Group commit: writes wait together for one sync, and nothing is acknowledged before it.
+//! Group commit: concurrent writes share one sync, and none is acknowledged as durable before it.
 //!
-//! [`Disk::write`] queues a batch and returns at once; from then on reads through the [`Disk`] see it, so the next turn
-//! of a key need not wait for the disk. One writer takes whatever is queued, applies it as one batch under the next
-//! commit number, syncs once, and wakes everybody whose writes that covered. While it syncs the next group gathers; a busy
-//! writer gives it a moment more.
+//! [`CommitQueue::write`] queues a batch and returns immediately. Reads through the [`CommitQueue`]
+//! see the batch from then on, so the next write to a key need not wait for the disk. A single
+//! writer takes everything queued, applies it as one batch under the next commit number, syncs
+//! once, and wakes all waiters. The next group accumulates during the sync, and a busy writer waits
+//! briefly for it to grow.
 //!
-//! The writer is a thread in a real node ([`Disk::on_thread`]) and a task on virtual time in a simulated one
-//! ([`Disk::on_task`]). Applying, syncing and acknowledging are the same code; only the thread lingers, and has a task of the runtime wake
-//! those who wait: to wake a task from another thread takes a system call, so there is one for each commit and not for each write. After the first
-//! error it never touches the store again: every waiting and later write fails, and the node stops.
+//! The writer is a thread in a real node ([`CommitQueue::on_thread`]) and a task on virtual time in
+//! a simulated one ([`CommitQueue::on_task`]). Both use the same code to apply, sync and
+//! acknowledge. Only the thread lingers, and it wakes waiters through a runtime task: a
+//! cross-thread wakeup takes a system call, so this costs one per commit instead of one per write.
+//! After the first error the writer never touches the store again: all pending and later writes
+//! fail, and the node stops.
 //!
-//! Commits are numbered. A copy of the last number is
-//! kept outside the store ([`DurableMark`]), so a store that has lost its newest commits, or was exchanged for an older
-//! one, is noticed when it is opened ([`Disk::lost`]). The engine notices neither.
+//! Commits are numbered, and the last number is also kept outside the store ([`DurableMark`]). A
+//! store that has lost its newest commits or was replaced by an older copy is thus detected when it
+//! is opened ([`CommitQueue::lost`]). The engine detects neither.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -24,14 +27,14 @@ use std::{
 };
 
 use atoll_antientropy::Digest;
-use atoll_wire::Ack;
+use atoll_wire::AckLevel;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{
-    Room, Snapshot, Space, Store, StoreError, Write,
-    causal_cache::{CausalCache, Outline},
+    DiskCapacity, Keyspace, RowWrite, Store, StoreError, StoreSnapshot,
+    causal_cache::{CausalCache, CausalSummary},
     guard::GuardedStore,
     mark::{self, DurableMark},
     meta, rows,
@@ -45,97 +48,99 @@ use crate::{
 mod pause;
 mod queued;
 
-/// Batches that share one sync. Enough that the sync is a small part of the cost; few enough that memory stays small.
+/// Maximum number of batches per sync: enough to amortize the sync while keeping memory use small.
 const GROUP_MAX: usize = 1024;
 
-/// After a group of so many batches the next one is given [`LINGER`] to gather. A lone writer never waits.
+/// After a group of at least this many batches, the writer waits [`LINGER`] for the next. A single
+/// sequential writer never waits.
 const BUSY_FROM: usize = 3;
 
-/// How long a busy writer lets the next group gather before it applies it.
+/// Time that a busy writer lets the next group accumulate before applying it.
 ///
-/// Each sync costs processor time, and so do the acknowledgements that leave after it, fewer together. Three nodes on two cores at half of
-/// their maximum: after 1.5 ms instead of 0.5 the p99 of puts was 13 and 18 ms instead of 33 and 34, with a tenth less work; 3 ms gained
-/// nothing more.
+/// Each sync costs CPU time, and so do the acknowledgements after it, which are cheaper in larger
+/// batches. On three nodes sharing two cores at half of their maximum load, 1.5 ms instead of 0.5
+/// ms lowered the p99 of puts from 33-34 ms to 13-18 ms with a tenth less work. 3 ms gained nothing
+/// more.
 const LINGER: Duration = Duration::from_micros(1500);
 
-/// Bytes that may be queued. Past that the node answers `overloaded`.
+/// Maximum number of queued bytes. Beyond it, the node rejects writes as `overloaded`.
 pub const QUEUED_BYTES_MAX: usize = 64 << 20;
 
-/// The store of a node with its writer.
-pub struct Disk {
-    shared: Arc<Shared>,
-    queue: Mutex<Option<mpsc::UnboundedSender<Queued>>>,
+/// A node's store, with the queue and writer that commit to it.
+pub struct CommitQueue {
+    shared: Arc<CommitState>,
+    queue: Mutex<Option<mpsc::UnboundedSender<QueuedBatch>>>,
     lost: Option<String>,
-    outlines: CausalCache,
+    causal_cache: CausalCache,
 }
 
-struct Shared {
+struct CommitState {
     store: GuardedStore,
-    /// Rows that shall go with the next commit, whenever there is one.
-    riders: Mutex<BTreeMap<Bytes, Write>>,
-    /// What is queued and not yet applied: reads look here first.
-    ahead: Mutex<HashMap<(Space, Bytes), Ahead>>,
+    /// Rows to include in the next commit, whenever it happens.
+    piggybacked: Mutex<BTreeMap<Bytes, RowWrite>>,
+    /// Writes that are queued but not yet applied. Reads check here first.
+    pending: Mutex<HashMap<(Keyspace, Bytes), PendingRow>>,
     queued_bytes: AtomicUsize,
-    /// Bytes ever queued.
-    taken_bytes: AtomicU64,
-    /// Numbers of queued batches: the last one given, and the last one that is durable.
-    last_given: AtomicU64,
+    /// Total bytes queued since startup.
+    total_queued_bytes: AtomicU64,
+    /// The sequence number of the last queued batch, and of the last durable one.
+    last_assigned: AtomicU64,
     last_durable: AtomicU64,
     /// The last commit on stable storage.
     fsynced: Mutex<u64>,
     mark: Option<DurableMark>,
-    /// Where those are woken who wait for the same commit, if the writer is a thread.
+    /// The channel to the task that wakes a commit's waiters. Set only if the writer is a thread.
     wakes: OnceLock<mpsc::UnboundedSender<Vec<Waiter>>>,
     failure: OnceLock<StoreError>,
     failed: Notify,
-    /// Held by the writer while it applies a group, and by [`Disk::pause`].
+    /// Held by the writer while it applies a group, and by [`CommitQueue::pause`].
     gate: Arc<tokio::sync::Mutex<()>>,
     /// The number of groups that the writer has begun to apply.
     applied_groups: AtomicU64,
 }
 
-/// The number of the newest queued write of a row, and what it shall hold.
-type Ahead = (u64, Option<Bytes>);
+/// The batch number and value of a row's newest queued write.
+type PendingRow = (u64, Option<Bytes>);
 
-struct Queued {
+struct QueuedBatch {
     number: u64,
-    writes: Vec<Write>,
+    writes: Vec<RowWrite>,
     written: Option<Waiter>,
     durable: Option<Waiter>,
 }
 
-/// Somebody who waits for a write.
+/// The sender that wakes a task waiting for a write.
 type Waiter = oneshot::Sender<()>;
 
-/// Waits until a write has come as far as was asked.
-pub struct Ticket {
-    state: Wait,
-    shared: Arc<Shared>,
+/// A handle for waiting until a write has reached the requested durability.
+pub struct CommitTicket {
+    state: TicketState,
+    shared: Arc<CommitState>,
 }
 
-enum Wait {
+enum TicketState {
     Done,
-    For(oneshot::Receiver<()>),
+    Pending(oneshot::Receiver<()>),
 }
 
-impl Ticket {
-    /// Waits.
+impl CommitTicket {
+    /// Waits until the write has reached the requested durability.
     ///
     /// # Errors
-    /// The storage failed; whether the write is there nobody knows.
+    /// The storage failed. The write may or may not be on disk.
     pub async fn done(self) -> Result<(), StoreError> {
         match self.state {
-            Wait::Done => Ok(()),
-            Wait::For(receiver) => receiver.await.map_err(|_| self.shared.failure()),
+            TicketState::Done => Ok(()),
+            TicketState::Pending(receiver) => receiver.await.map_err(|_| self.shared.failure()),
         }
     }
 }
 
-impl Disk {
-    /// A disk whose writer is a thread of its own.
+impl CommitQueue {
+    /// Creates a commit queue whose writer is a dedicated thread.
     ///
     /// # Errors
-    /// The commit number cannot be read, or there is no thread to be had.
+    /// The commit number cannot be read, or the thread cannot be spawned.
     pub fn on_thread(
         store: Arc<dyn Store>,
         mark: Option<DurableMark>,
@@ -164,7 +169,7 @@ impl Disk {
                     busy = group.len() >= BUSY_FROM;
                     let applied = shared.apply(group);
                     drop(gate);
-                    if applied.and_then(|applied| shared.settle(applied)).is_err() {
+                    if applied.and_then(|applied| shared.sync_and_acknowledge(applied)).is_err() {
                         return;
                     }
                 }
@@ -173,17 +178,18 @@ impl Disk {
         Ok((disk, writer))
     }
 
-    /// A disk whose writer is a task, and whose sync takes this long by the runtime's clock.
+    /// Creates a commit queue whose writer is a task. Each sync takes `sync_duration` on the
+    /// runtime's clock.
     ///
     /// # Errors
     /// The commit number cannot be read.
     pub fn on_task(
         store: Arc<dyn Store>,
-        sync_takes: impl Into<Pace>,
+        sync_duration: impl Into<SyncLatency>,
         mark: Option<DurableMark>,
     ) -> Result<(Self, tokio::task::JoinHandle<()>), StoreError> {
         let (disk, mut queue) = Self::new(store, mark)?;
-        let pace = sync_takes.into();
+        let latency = sync_duration.into();
         let shared = disk.shared.clone();
         let writer = tokio::spawn(async move {
             while let Some(first) = queue.recv().await {
@@ -191,8 +197,8 @@ impl Disk {
                 let group = gather(first, &mut queue);
                 let Ok(applied) = shared.apply(group) else { return };
                 drop(gate);
-                tokio::time::sleep(pace.sync_takes()).await;
-                if shared.settle(applied).is_err() {
+                tokio::time::sleep(latency.sync_duration()).await;
+                if shared.sync_and_acknowledge(applied).is_err() {
                     return;
                 }
             }
@@ -203,22 +209,22 @@ impl Disk {
     fn new(
         store: Arc<dyn Store>,
         mark: Option<DurableMark>,
-    ) -> Result<(Self, mpsc::UnboundedReceiver<Queued>), StoreError> {
+    ) -> Result<(Self, mpsc::UnboundedReceiver<QueuedBatch>), StoreError> {
         let store = GuardedStore::open(store)?;
-        let found = match store.get(Space::Meta, rows::SEQUENCE)? {
+        let found = match store.get(Keyspace::Meta, rows::SEQUENCE)? {
             Some(value) => meta::open_number(rows::SEQUENCE, &value)?,
             None => 0,
         };
-        let behind = mark.as_ref().and_then(|mark| mark::behind(found, mark.read()));
+        let behind = mark.as_ref().and_then(|mark| mark::describe_lost_commits(found, mark.read()));
         let lost = behind.or_else(|| store.lost());
         let (sender, receiver) = mpsc::unbounded_channel();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(CommitState {
             store,
-            riders: Mutex::default(),
-            ahead: Mutex::default(),
+            piggybacked: Mutex::default(),
+            pending: Mutex::default(),
             queued_bytes: AtomicUsize::new(0),
-            taken_bytes: AtomicU64::new(0),
-            last_given: AtomicU64::new(0),
+            total_queued_bytes: AtomicU64::new(0),
+            last_assigned: AtomicU64::new(0),
             last_durable: AtomicU64::new(0),
             fsynced: Mutex::new(found),
             mark,
@@ -228,31 +234,32 @@ impl Disk {
             gate: Arc::default(),
             applied_groups: AtomicU64::new(0),
         });
-        let (queue, outlines) = (Mutex::new(Some(sender)), CausalCache::default());
-        Ok((Disk { shared, queue, lost, outlines }, receiver))
+        let (queue, causal_cache) = (Mutex::new(Some(sender)), CausalCache::default());
+        Ok((CommitQueue { shared, queue, lost, causal_cache }, receiver))
     }
 
-    /// The value of a row, queued writes included.
+    /// Returns the value of a row, including queued writes.
     ///
     /// # Errors
     /// The engine failed; the node stops.
-    pub fn get(&self, space: Space, row: &Bytes) -> Result<Option<Bytes>, StoreError> {
+    pub fn get(&self, space: Keyspace, row: &Bytes) -> Result<Option<Bytes>, StoreError> {
         scope_of(space, row).assert_held();
-        let ahead = self.shared.ahead.lock();
-        if let Some((_, value)) = ahead.get(&(space, row.clone())) {
+        let pending = self.shared.pending.lock();
+        if let Some((_, value)) = pending.get(&(space, row.clone())) {
             return Ok(value.clone());
         }
-        drop(ahead);
+        drop(pending);
         self.shared.store.get(space, row).inspect_err(|error| self.shared.fail(error.clone()))
     }
 
-    /// Applied rows whose name begins with `prefix`, after `after`; what is only queued is not among them.
+    /// Returns the applied rows whose key begins with `prefix`, after `after`. Queued writes are
+    /// not included.
     ///
     /// # Errors
     /// The engine failed; the node stops.
     pub fn scan(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
@@ -262,81 +269,82 @@ impl Disk {
         rows.inspect_err(|error| self.shared.fail(error.clone()))
     }
 
-    /// Queues writes that belong together; the ticket is good when they are as far as `ack` says.
-    pub fn write(&self, writes: Vec<Write>, ack: Ack) -> Ticket {
+    /// Queues an atomic batch of writes. The ticket completes when they reach the level `ack`.
+    pub fn write(&self, writes: Vec<RowWrite>, ack: AckLevel) -> CommitTicket {
         let shared = &self.shared;
         let (sender, receiver) = oneshot::channel();
         writes.iter().for_each(|write| scope_of(write.space, &write.row).assert_held());
-        let bytes: usize = writes.iter().map(Write::bytes).sum();
+        let bytes: usize = writes.iter().map(RowWrite::bytes).sum();
         shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        shared.taken_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        let records = writes.iter().filter(|write| write.space == Space::Data);
-        for record in records.filter(|_| !mutation::is_on(Mutation::KeepOutline)) {
-            self.outlines.forget(&record.row);
+        shared.total_queued_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        let records = writes.iter().filter(|write| write.space == Keyspace::Data);
+        for record in records.filter(|_| !mutation::is_on(Mutation::StaleCausalCache)) {
+            self.causal_cache.remove(&record.row);
         }
-        // held from here on: batches reach the writer in the order of their numbers
+        // Hold the lock from here on, so that batches reach the writer in sequence order.
         let queue = self.queue.lock();
-        let number = shared.last_given.fetch_add(1, Ordering::Relaxed) + 1;
+        let number = shared.last_assigned.fetch_add(1, Ordering::Relaxed) + 1;
         {
-            let mut ahead = shared.ahead.lock();
+            let mut pending = shared.pending.lock();
             for write in &writes {
                 let name = (write.space, write.row.clone());
-                ahead.insert(name, (number, write.value.clone()));
+                pending.insert(name, (number, write.value.clone()));
             }
         }
         let (written, durable) = match ack {
-            Ack::Written => (Some(sender), None),
-            Ack::Durable => (None, Some(sender)),
+            AckLevel::Written => (Some(sender), None),
+            AckLevel::Durable => (None, Some(sender)),
         };
-        let queued = Queued { number, writes, written, durable };
+        let queued = QueuedBatch { number, writes, written, durable };
         if shared.failure.get().is_none()
             && let Some(queue) = &*queue
         {
-            let _ = queue.send(queued); // the writer has ended: the ticket finds out
+            let _ = queue.send(queued); // If the writer has exited, the ticket reports the error.
         }
-        Ticket { state: Wait::For(receiver), shared: shared.clone() }
+        CommitTicket { state: TicketState::Pending(receiver), shared: shared.clone() }
     }
 
-    /// What is known of a record without reading it.
-    pub fn outline(&self, row: &[u8]) -> Option<Outline> {
-        scope_of(Space::Data, row).assert_held();
-        self.outlines.get(row)
+    /// Returns the cached causal summary of a record.
+    pub fn causal_summary(&self, row: &[u8]) -> Option<CausalSummary> {
+        scope_of(Keyspace::Data, row).assert_held();
+        self.causal_cache.get(row)
     }
 
-    /// The digest of the state in a record, if it is known without reading it.
+    /// Returns the cached digest of a record's state.
     pub fn digest(&self, row: &[u8]) -> Option<Digest> {
-        scope_of(Space::Data, row).assert_held();
-        self.outlines.digest(row)
+        scope_of(Keyspace::Data, row).assert_held();
+        self.causal_cache.digest(row)
     }
 
-    /// Empties the cache of outlines, because records may have changed without being written.
-    pub(crate) fn forget_outlines(&self) {
-        self.outlines.clear();
+    /// Clears the causal cache, because records may have changed without being written.
+    pub(crate) fn clear_causal_cache(&self) {
+        self.causal_cache.clear();
     }
 
-    /// Returns the store's record of damage.
+    /// Returns the guarded store, which tracks corruption.
     pub fn guard(&self) -> &GuardedStore {
         &self.shared.store
     }
 
-    /// Keeps the outline of a record that has just been queued or read. The next write to it takes it away.
-    pub fn keep_outline(&self, row: &[u8], outline: Option<Outline>) {
-        if let Some(outline) = outline.filter(|_| short_paths::are_on()) {
-            self.outlines.keep(row, &outline);
+    /// Caches the causal summary of a record that was just queued or read. The next write to the
+    /// record invalidates it.
+    pub fn cache_causal_summary(&self, row: &[u8], causal_summary: Option<CausalSummary>) {
+        if let Some(causal_summary) = causal_summary.filter(|_| short_paths::are_on()) {
+            self.causal_cache.insert(row, &causal_summary);
         }
     }
 
-    /// Lets a row of the node's own go with the next commit, whenever there is one: nobody waits for it, and it is no
-    /// reason for a sync. A newer one takes its place. [`Disk::get`] does not see it before.
-    pub fn along(&self, write: Write) {
-        self.shared.riders.lock().insert(write.row.clone(), write);
+    /// Adds a metadata row to the next commit without triggering one or waiting for it. A later
+    /// call for the same row replaces it. [`CommitQueue::get`] does not see it until it is applied.
+    pub fn piggyback(&self, write: RowWrite) {
+        self.shared.piggybacked.lock().insert(write.row.clone(), write);
     }
 
-    /// Whether what is written now will be kept, as far as one can know beforehand.
+    /// Checks that the queue is accepting writes.
     ///
     /// # Errors
-    /// The storage has failed, or no more writes are taken.
-    pub fn takes_writes(&self) -> Result<(), StoreError> {
+    /// The storage has failed or the queue is closed.
+    pub fn check_writable(&self) -> Result<(), StoreError> {
         let open = self.queue.lock().is_some();
         if open && self.shared.failure.get().is_none() {
             Ok(())
@@ -345,24 +353,24 @@ impl Disk {
         }
     }
 
-    /// A ticket for everything queued so far to be as safe as this.
-    pub fn all_queued(&self, ack: Ack) -> Ticket {
+    /// Returns a ticket that completes when everything queued so far has reached the level `ack`.
+    pub fn all_queued(&self, ack: AckLevel) -> CommitTicket {
         match ack {
-            Ack::Durable => self.settled(),
-            Ack::Written => self.write(Vec::new(), Ack::Written),
+            AckLevel::Durable => self.synced(),
+            AckLevel::Written => self.write(Vec::new(), AckLevel::Written),
         }
     }
 
-    /// A ticket for everything queued so far to be durable.
-    pub fn settled(&self) -> Ticket {
-        let last_given = self.shared.last_given.load(Ordering::Relaxed);
-        if self.shared.last_durable.load(Ordering::Acquire) >= last_given {
-            return Ticket { state: Wait::Done, shared: self.shared.clone() };
+    /// Returns a ticket that completes when everything queued so far is durable.
+    pub fn synced(&self) -> CommitTicket {
+        let last_assigned = self.shared.last_assigned.load(Ordering::Relaxed);
+        if self.shared.last_durable.load(Ordering::Acquire) >= last_assigned {
+            return CommitTicket { state: TicketState::Done, shared: self.shared.clone() };
         }
-        self.write(Vec::new(), Ack::Durable)
+        self.write(Vec::new(), AckLevel::Durable)
     }
 
-    /// Whether the queue has no room for more.
+    /// Returns true if the queue is over its size limit.
     pub fn is_full(&self) -> bool {
         self.shared.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
     }
@@ -372,52 +380,53 @@ impl Disk {
         *self.shared.fsynced.lock()
     }
 
-    /// What the mark beside the store says that it has lost, for people.
+    /// Returns a description of the data loss detected when the store was opened, if any.
     pub fn lost(&self) -> Option<&str> {
         self.lost.as_deref()
     }
 
-    /// About how many rows.
-    pub fn rows(&self, space: Space) -> u64 {
+    /// Returns the approximate number of rows.
+    pub fn rows(&self, space: Keyspace) -> u64 {
         self.shared.store.rows(space)
     }
 
-    /// Bytes on disk.
+    /// Returns the bytes used on disk.
     pub fn disk_bytes(&self) -> u64 {
         self.shared.store.disk_bytes()
     }
 
-    /// How much still fits on the file system, as of now; `None` where nobody can tell. What is queued counts as free.
-    pub fn room(&self) -> Option<Room> {
-        self.shared.store.room()
+    /// Returns the current size and free space of the file system, or `None` if they are unknown.
+    /// Queued writes are not deducted.
+    pub fn capacity(&self) -> Option<DiskCapacity> {
+        self.shared.store.capacity()
     }
 
-    /// Begins to give back the space of what was removed: see [`Store::reclaim`].
+    /// Starts reclaiming the space of deleted rows; see [`Store::reclaim`].
     pub fn reclaim(&self) {
         self.shared.store.reclaim();
     }
 
-    /// All applied rows as they are now; what is only queued is not among them.
-    pub fn snapshot(&self) -> Arc<dyn Snapshot> {
+    /// Returns a snapshot of all applied rows. Queued writes are not included.
+    pub fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
         self.shared.store.snapshot()
     }
 
-    /// Bytes that are queued and not yet applied.
+    /// Returns the bytes that are queued but not yet applied.
     pub fn queued_bytes(&self) -> u64 {
         self.shared.queued_bytes.load(Ordering::Relaxed) as u64
     }
 
-    /// Bytes queued since the start, those that are applied by now included.
-    pub fn taken_bytes(&self) -> u64 {
-        self.shared.taken_bytes.load(Ordering::Relaxed)
+    /// Returns the total bytes queued since startup, including those already applied.
+    pub fn total_queued_bytes(&self) -> u64 {
+        self.shared.total_queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// Something was found that makes this store unfit to be served: fails it for good.
-    pub fn give_up(&self, error: StoreError) {
+    /// Marks the store as permanently failed, because it is no longer safe to serve from it.
+    pub fn fail_permanently(&self, error: StoreError) {
         self.shared.fail(error);
     }
 
-    /// Resolves when the storage has failed. Then the node must stop.
+    /// Resolves when the storage has failed. The node must then stop.
     pub async fn failed(&self) -> StoreError {
         loop {
             let failed = self.shared.failed.notified();
@@ -430,67 +439,72 @@ impl Disk {
         }
     }
 
-    /// No more writes; the writer ends when it has settled what is queued.
+    /// Stops accepting writes. The writer exits after syncing the queued ones.
     pub fn close(&self) {
         self.queue.lock().take();
     }
 }
 
-/// How long a sync takes on a disk whose writer is a task. All clones are the same one, and it may change at any time.
+/// The simulated duration of a sync when the writer is a task. Clones share the value, which may
+/// change at any time.
 #[derive(Clone, Debug)]
-pub struct Pace {
+pub struct SyncLatency {
     micros: Arc<AtomicU64>,
 }
 
-impl From<Duration> for Pace {
-    fn from(sync_takes: Duration) -> Self {
-        let pace = Pace { micros: Arc::default() };
-        pace.set(sync_takes);
-        pace
+impl From<Duration> for SyncLatency {
+    fn from(sync_duration: Duration) -> Self {
+        let latency = SyncLatency { micros: Arc::default() };
+        latency.set(sync_duration);
+        latency
     }
 }
 
-impl Pace {
-    /// The next sync takes this long.
-    pub fn set(&self, sync_takes: Duration) {
-        let micros = u64::try_from(sync_takes.as_micros()).unwrap_or(u64::MAX);
+impl SyncLatency {
+    /// Sets the duration of subsequent syncs.
+    pub fn set(&self, sync_duration: Duration) {
+        let micros = u64::try_from(sync_duration.as_micros()).unwrap_or(u64::MAX);
         self.micros.store(micros, Ordering::Relaxed);
     }
 
-    fn sync_takes(&self) -> Duration {
+    fn sync_duration(&self) -> Duration {
         Duration::from_micros(self.micros.load(Ordering::Relaxed))
     }
 }
 
-impl Shared {
+impl CommitState {
     /// Applies a group as one batch under the next commit number.
-    fn apply(&self, mut group: Vec<Queued>) -> Result<Applied, StoreError> {
+    fn apply(&self, mut group: Vec<QueuedBatch>) -> Result<AppliedGroup, StoreError> {
         self.applied_groups.fetch_add(1, Ordering::SeqCst);
-        let riders = std::mem::take(&mut *self.riders.lock());
-        let mut writes: Vec<Write> = riders.into_values().collect(); // first: what is queued may know better
-        let ours = writes.len();
+        let piggybacked = std::mem::take(&mut *self.piggybacked.lock());
+        // Apply these first, so that queued writes take precedence.
+        let mut writes: Vec<RowWrite> = piggybacked.into_values().collect();
+        let piggybacked_count = writes.len();
         writes.extend(group.iter_mut().flat_map(|queued| std::mem::take(&mut queued.writes)));
-        let bytes: usize = writes[ours..].iter().map(Write::bytes).sum();
+        let bytes: usize = writes[piggybacked_count..].iter().map(RowWrite::bytes).sum();
         let commit = *self.fsynced.lock() + 1;
         writes.push(meta::write_number(Bytes::from_static(rows::SEQUENCE), commit));
         self.store.apply(&writes).inspect_err(|error| self.fail(error.clone()))?;
         let last = group.last().map_or(0, |queued| queued.number);
         {
-            let mut ahead = self.ahead.lock();
+            let mut pending = self.pending.lock();
             for write in writes {
                 let name = (write.space, write.row);
-                if ahead.get(&name).is_some_and(|(number, _)| *number <= last) {
-                    ahead.remove(&name);
+                if pending.get(&name).is_some_and(|(number, _)| *number <= last) {
+                    pending.remove(&name);
                 }
             }
         }
         self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.wake(group.iter_mut().filter_map(|queued| queued.written.take()));
-        Ok(Applied { commit, group })
+        Ok(AppliedGroup { commit, group })
     }
 
-    /// Syncs, then acknowledges: in this order, which is the first promise of the store.
-    fn settle(&self, Applied { commit, group }: Applied) -> Result<(), StoreError> {
+    /// Syncs and then acknowledges. This order is the store's durability guarantee.
+    fn sync_and_acknowledge(
+        &self,
+        AppliedGroup { commit, group }: AppliedGroup,
+    ) -> Result<(), StoreError> {
         if !mutation::is_on(Mutation::SkipFsync) {
             self.store.sync().inspect_err(|error| self.fail(error.clone()))?;
         }
@@ -504,21 +518,22 @@ impl Shared {
         Ok(())
     }
 
-    /// Wakes all who wait for a commit.
+    /// Wakes the waiters of a commit.
     fn wake(&self, waiting: impl Iterator<Item = Waiter>) {
         match self.wakes.get() {
             None => waiting.for_each(wake),
             Some(wakes) => {
                 let waiting: Vec<Waiter> = waiting.collect();
                 if !waiting.is_empty() {
-                    let _ = wakes.send(waiting); // where the runtime has ended nobody waits
+                    let _ = wakes.send(waiting); // If the runtime has stopped, no task is waiting.
                 }
             }
         }
     }
 
     fn fail(&self, error: StoreError) {
-        tracing::error!(why = error.0, "stopping"); // also said of a node that was removed, whose storage is well
+        // Also logged for a removed node, whose storage is healthy.
+        tracing::error!(reason = error.0, "stopping");
         let _ = self.failure.set(error);
         self.failed.notify_waiters();
     }
@@ -529,28 +544,31 @@ impl Shared {
     }
 }
 
-/// What a step must have to itself to read or write a row.
-fn scope_of(space: Space, row: &[u8]) -> Scope {
+/// Returns the scope that a task must hold to read or write a row.
+fn scope_of(space: Keyspace, row: &[u8]) -> Scope {
     let partition = match space {
-        Space::Data | Space::Digests | Space::Quarantine => rows::partition_of_data(row),
-        Space::Hints => rows::partition_of_hint(row),
-        Space::Meta if row.starts_with(rows::LEASE) => rows::partition_of_lease(row),
-        Space::Meta | Space::Mirror => return Scope::Shared,
+        Keyspace::Data | Keyspace::Digests | Keyspace::Quarantine => rows::partition_of_data(row),
+        Keyspace::Hints => rows::partition_of_hint(row),
+        Keyspace::Meta if row.starts_with(rows::RESERVATION) => rows::partition_of_reservation(row),
+        Keyspace::Meta | Keyspace::Mirror => return Scope::Shared,
     };
     partition.map_or(Scope::Node, Scope::Partition)
 }
 
 fn wake(waiter: Waiter) {
-    let _ = waiter.send(()); // may have given up
+    let _ = waiter.send(()); // The waiter may have been dropped.
 }
 
 /// A group that is applied and not yet synced.
-struct Applied {
+struct AppliedGroup {
     commit: u64,
-    group: Vec<Queued>,
+    group: Vec<QueuedBatch>,
 }
 
-fn gather(first: Queued, queue: &mut mpsc::UnboundedReceiver<Queued>) -> Vec<Queued> {
+fn gather(
+    first: QueuedBatch,
+    queue: &mut mpsc::UnboundedReceiver<QueuedBatch>,
+) -> Vec<QueuedBatch> {
     let mut group = vec![first];
     while group.len() < GROUP_MAX
         && let Ok(next) = queue.try_recv()
@@ -565,70 +583,69 @@ mod tests {
     use super::*;
     use crate::{
         storage::memory::MemoryStore,
-        testing::faulty_store::{Deed, Faults, FaultyStore},
+        testing::faulty_store::{FaultyStore, StoreFaults, StoreOperation},
     };
 
-    fn row(name: &'static str, value: &'static str) -> Vec<Write> {
-        vec![Write {
-            space: Space::Data,
+    fn row(name: &'static str, value: &'static str) -> Vec<RowWrite> {
+        vec![RowWrite {
+            space: Keyspace::Data,
             row: Bytes::from_static(name.as_bytes()),
             value: Some(Bytes::from_static(value.as_bytes())),
         }]
     }
 
-    fn read(disk: &Disk, name: &'static str) -> Option<Bytes> {
-        disk.get(Space::Data, &Bytes::from_static(name.as_bytes())).expect("memory")
+    fn read(disk: &CommitQueue, name: &'static str) -> Option<Bytes> {
+        disk.get(Keyspace::Data, &Bytes::from_static(name.as_bytes()))
+            .expect("the memory store cannot fail")
     }
 
-    /// Removing the sync from `settle` makes this fail: whatever was acknowledged as durable survives the worst crash.
+    /// Fails if the sync is removed from `sync_and_acknowledge`.
     #[tokio::test(start_paused = true)]
-    async fn an_acknowledged_write_survives_a_crash() {
+    async fn durable_write_survives_a_crash() {
         let store = Arc::new(MemoryStore::new());
         let (disk, _writer) =
-            Disk::on_task(store.clone(), Duration::from_millis(2), None).expect("new");
-        disk.write(row("a", "1"), Ack::Durable).done().await.expect("memory");
+            CommitQueue::on_task(store.clone(), Duration::from_millis(2), None).expect("new");
+        disk.write(row("a", "1"), AckLevel::Durable).done().await.expect("memory");
         store.crash(0);
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"1"[..]));
     }
 
-    /// `Written` is less: visible, and gone with the power.
     #[tokio::test(start_paused = true)]
-    async fn a_written_write_is_visible_and_may_be_lost() {
+    async fn unsynced_write_is_visible_but_lost_in_a_crash() {
         let store = Arc::new(MemoryStore::new());
         let (disk, _writer) =
-            Disk::on_task(store.clone(), Duration::from_millis(2), None).expect("new");
-        disk.write(row("a", "1"), Ack::Written).done().await.expect("memory");
+            CommitQueue::on_task(store.clone(), Duration::from_millis(2), None).expect("new");
+        disk.write(row("a", "1"), AckLevel::Written).done().await.expect("memory");
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"1"[..]));
         store.crash(0);
         assert_eq!(read(&disk, "a"), None);
     }
 
-    /// Reads see a queued write before the writer has touched it, and the newest of several.
     #[tokio::test(start_paused = true)]
-    async fn reads_see_what_is_queued() {
+    async fn read_sees_the_newest_queued_write() {
         let (disk, _writer) =
-            Disk::on_task(Arc::new(MemoryStore::new()), Duration::from_millis(2), None)
+            CommitQueue::on_task(Arc::new(MemoryStore::new()), Duration::from_millis(2), None)
                 .expect("new");
-        let first = disk.write(row("a", "1"), Ack::Durable);
-        let second = disk.write(row("a", "2"), Ack::Durable);
+        let first = disk.write(row("a", "1"), AckLevel::Durable);
+        let second = disk.write(row("a", "2"), AckLevel::Durable);
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"2"[..]));
         first.done().await.expect("memory");
         second.done().await.expect("memory");
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"2"[..]));
-        assert!(disk.shared.ahead.lock().is_empty(), "nothing is left behind");
+        assert!(disk.shared.pending.lock().is_empty(), "no pending writes remain");
     }
 
-    /// A group does not take away what was queued behind it: reads never go back to an older value.
+    /// Applying a group must not clear writes that were queued after it.
     #[tokio::test(start_paused = true)]
-    async fn reads_do_not_go_back_while_a_group_is_applied() {
+    async fn read_never_returns_an_older_value_while_a_group_is_applied() {
         let (disk, _writer) =
-            Disk::on_task(Arc::new(MemoryStore::new()), Duration::from_millis(2), None)
+            CommitQueue::on_task(Arc::new(MemoryStore::new()), Duration::from_millis(2), None)
                 .expect("new");
         for _ in 1..GROUP_MAX {
-            drop(disk.write(row("a", "1"), Ack::Durable));
+            drop(disk.write(row("a", "1"), AckLevel::Durable));
         }
-        let last_of_group = disk.write(row("a", "1"), Ack::Written);
-        let next = disk.write(row("a", "2"), Ack::Durable);
+        let last_of_group = disk.write(row("a", "1"), AckLevel::Written);
+        let next = disk.write(row("a", "2"), AckLevel::Durable);
         last_of_group.done().await.expect("memory");
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"2"[..]));
         next.done().await.expect("memory");
@@ -636,43 +653,43 @@ mod tests {
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"2"[..]));
     }
 
-    /// Many writes share one sync.
     #[tokio::test(start_paused = true)]
-    async fn writes_gather_while_the_disk_is_busy() {
+    async fn concurrent_writes_share_one_sync() {
         let (disk, _writer) =
-            Disk::on_task(Arc::new(MemoryStore::new()), Duration::from_millis(2), None)
+            CommitQueue::on_task(Arc::new(MemoryStore::new()), Duration::from_millis(2), None)
                 .expect("new");
-        let tickets: Vec<_> = (0..100).map(|_| disk.write(row("a", "1"), Ack::Durable)).collect();
+        let tickets: Vec<_> =
+            (0..100).map(|_| disk.write(row("a", "1"), AckLevel::Durable)).collect();
         for ticket in tickets {
             ticket.done().await.expect("memory");
         }
         assert!(disk.commit() <= 2, "{:?} for 100 writes", disk.commit());
     }
 
-    /// `settled` waits for what was queued before it, and for nothing if there is nothing.
+    /// With an empty queue, it completes without a commit.
     #[tokio::test(start_paused = true)]
-    async fn settled_covers_earlier_writes() {
+    async fn synced_ticket_covers_earlier_writes() {
         let store = Arc::new(MemoryStore::new());
         let (disk, _writer) =
-            Disk::on_task(store.clone(), Duration::from_millis(2), None).expect("new");
-        disk.settled().done().await.expect("nothing to do");
+            CommitQueue::on_task(store.clone(), Duration::from_millis(2), None).expect("new");
+        disk.synced().done().await.expect("nothing to do");
         assert_eq!(disk.commit(), 0);
-        disk.write(row("a", "1"), Ack::Written).done().await.expect("memory");
-        disk.settled().done().await.expect("memory");
+        disk.write(row("a", "1"), AckLevel::Written).done().await.expect("memory");
+        disk.synced().done().await.expect("memory");
         store.crash(0);
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"1"[..]));
     }
 
-    /// After the first failure nothing is acknowledged any more, and whoever watches hears it.
     #[tokio::test(start_paused = true)]
-    async fn a_failed_sync_is_the_end() {
-        let faults = Faults::new();
+    async fn failed_sync_fails_all_later_writes_and_is_reported() {
+        let faults = StoreFaults::new();
         let store = Arc::new(FaultyStore::new(Arc::new(MemoryStore::new()), faults.clone()));
-        let (disk, _writer) = Disk::on_task(store, Duration::from_millis(2), None).expect("new");
-        faults.fail_next(Deed::Sync);
-        assert!(disk.write(row("a", "1"), Ack::Durable).done().await.is_err());
+        let (disk, _writer) =
+            CommitQueue::on_task(store, Duration::from_millis(2), None).expect("new");
+        faults.fail_next(StoreOperation::Sync);
+        assert!(disk.write(row("a", "1"), AckLevel::Durable).done().await.is_err());
         assert_eq!(Some(disk.failed().await), faults.broken());
-        assert!(disk.write(row("b", "1"), Ack::Durable).done().await.is_err());
-        assert_eq!(faults.count(Deed::Sync), 1, "the store was touched again");
+        assert!(disk.write(row("b", "1"), AckLevel::Durable).done().await.is_err());
+        assert_eq!(faults.count(StoreOperation::Sync), 1, "the store was touched again");
     }
 }

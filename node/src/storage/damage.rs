@@ -1,39 +1,39 @@
-//! Damage as a [`Store`](super::Store) reports it: rows that cannot be read while the store
+//! Corruption as reported by a [`Store`](super::Store): rows that cannot be read while the store
 //! itself keeps working.
 
 use bytes::Bytes;
 
-pub use atoll_engine::Verified;
+pub use atoll_engine::VerifyProgress;
 
-use super::{Space, StoreError};
+use super::{Keyspace, StoreError};
 
 /// A range of rows that may be missing or stale because a file is corrupt.
 ///
-/// The bounds are full names (one byte for the [`Space`], then the row), because a range can span
-/// several spaces. Rows in the range that are known to be unaffected remain readable.
+/// The bounds are engine keys (one byte for the [`Keyspace`], then the row key), because a range
+/// can span several keyspaces. Rows in the range that are known to be unaffected remain readable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
-    /// Identifies the damage, also across restarts.
+pub struct StoreDamage {
+    /// Identifies the corruption, also across restarts.
     pub id: u64,
-    /// The first full name of the range.
+    /// The first engine key of the range.
     pub first: Bytes,
-    /// The last full name of the range, inclusive; `None` if the range has no upper bound.
+    /// The last engine key of the range, inclusive; `None` if the range has no upper bound.
     pub last: Option<Bytes>,
     /// The file, the offset and the kind of fault.
     pub cause: String,
 }
 
-impl Damage {
-    /// Returns the damaged row if the range consists of exactly one.
-    pub fn row(&self) -> Option<(Space, Bytes)> {
+impl StoreDamage {
+    /// Returns the corrupt row if the range consists of exactly one.
+    pub fn row(&self) -> Option<(Keyspace, Bytes)> {
         let byte = *self.first.first().filter(|_| self.last.as_ref() == Some(&self.first))?;
-        let space = Space::ALL.into_iter().find(|space| *space as u8 == byte)?;
+        let space = Keyspace::ALL.into_iter().find(|space| *space as u8 == byte)?;
         Some((space, self.first.slice(1..)))
     }
 
     /// Returns the first and last row (inclusive; `None` is unbounded) of the part of the range
-    /// that lies in a space, or `None` if the space is not affected.
-    pub fn range_in(&self, space: Space) -> Option<(Bytes, Option<Bytes>)> {
+    /// within a keyspace, or `None` if the keyspace is not affected.
+    pub fn range_in(&self, space: Keyspace) -> Option<(Bytes, Option<Bytes>)> {
         let prefix = [space as u8];
         let row = |name: &Bytes| name.starts_with(&prefix).then(|| name.slice(1..));
         let starts_later = self.first.first().is_some_and(|byte| *byte > prefix[0]);
@@ -42,8 +42,8 @@ impl Damage {
         (!starts_later && !ends_earlier).then_some(range)
     }
 
-    /// Returns true if the row lies in the range.
-    pub fn covers(&self, space: Space, row: &[u8]) -> bool {
+    /// Returns true if the range contains the row.
+    pub fn covers(&self, space: Keyspace, row: &[u8]) -> bool {
         let range = self.range_in(space);
         range.is_some_and(|(first, last)| *first <= *row && last.is_none_or(|last| *row <= *last))
     }
@@ -51,32 +51,32 @@ impl Damage {
 
 /// The reason why a read returned no row.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
-    /// The newest version of the row is, or may be, damaged. The store keeps working.
-    #[error("stored data is damaged: {}", .0.cause)]
-    Damaged(Damage),
+pub enum StoreReadError {
+    /// The newest version of the row is, or may be, corrupt. The store keeps working.
+    #[error("stored data is corrupt: {}", .0.cause)]
+    Damaged(StoreDamage),
     /// The store has failed.
     #[error(transparent)]
     Failed(#[from] StoreError),
 }
 
-impl From<ReadError> for StoreError {
-    fn from(error: ReadError) -> StoreError {
+impl From<StoreReadError> for StoreError {
+    fn from(error: StoreReadError) -> StoreError {
         match error {
-            ReadError::Damaged(_) => StoreError(error.to_string()),
-            ReadError::Failed(error) => error,
+            StoreReadError::Damaged(_) => StoreError(error.to_string()),
+            StoreReadError::Failed(error) => error,
         }
     }
 }
 
 /// The result of [`Store::read_page`](super::Store::read_page).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Page {
+pub struct StorePage {
     /// Intact rows in order. Fewer than the limit means that the scan is complete.
     pub rows: Vec<(Bytes, Bytes)>,
-    /// The damage that overlaps the part of the key space that this page covers.
-    pub damage: Vec<Damage>,
+    /// The corruption that overlaps the key range of this page.
+    pub damage: Vec<StoreDamage>,
 }
 
-/// Names and values in order. The iterator continues after a [`ReadError::Damaged`].
-pub type Entries<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), ReadError>> + 'a>;
+/// An iterator over row keys and values in order. It continues after a [`StoreReadError::Damaged`].
+pub type StoreEntryIter<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreReadError>> + 'a>;

@@ -1,19 +1,20 @@
-//! The data directory: whose it is, where it lies, who uses it, and how far it was fsynced.
+//! The data directory: its identity, location, lock and durable mark.
 //!
 //! ```text
-//! DATA/identity       TOML: format number, cluster, node, and the place where the directory lies
-//! DATA/identity.copy  the same; each has a checksum, and a damaged one is restored from the other
-//! DATA/unsettled      from the moment an empty directory is taken until it has an identity
+//! DATA/identity       TOML: format number, cluster, node, and the directory's location
+//! DATA/identity.copy  a copy; each has a checksum, and a corrupt one is restored from the other
+//! DATA/unsettled      exists from the first use of an empty directory until it has an identity
 //! DATA/lock           held by the process that uses the directory
-//! DATA/durable-mark   the last commit that was fsynced, kept outside the engine's journal; see `mark`
-//! DATA/faults.toml    what shall go wrong, for a node that was started with --allow-faults; see `faults`
-//! DATA/store/         the engine's
+//! DATA/durable-mark   the last fsynced commit, kept outside the engine's WAL; see `mark`
+//! DATA/faults.toml    injected faults, for a node started with --allow-faults; see `faults`
+//! DATA/store/         the storage engine's files
 //! ```
 //!
-//! A directory that is empty is no reason to refuse: [`Directory::lost`] says what is wrong, and the node takes a new
-//! incarnation. From then on the store remembers that it must. Nor is one that lies elsewhere than it did: disks are numbered
-//! anew at a reboot, and containers get another one at each start. Whether it is an older copy the other nodes know (see
-//! `startup`); the place only helps to say what happened when an address is taken.
+//! An empty directory is not an error: [`DataDirectory::lost`] reports the loss, and the node
+//! starts a new incarnation. The store records that requirement until it has done so. A changed
+//! location is not an error either, because device numbers change across reboots and container
+//! starts. The other nodes detect whether the directory is an older copy (see `startup`); the
+//! location only improves the error message when the listen address is in use.
 
 use std::{
     fs::{self, DirBuilder, File, Permissions, TryLockError},
@@ -30,10 +31,10 @@ use serde::{Deserialize, Serialize};
 
 use super::mark::DurableMark;
 
-/// The right to use a data directory; `None`: another process has it, and goes on having it.
+/// Locks a data directory. Returns `None` if another process holds the lock.
 ///
-/// The system lets go of a lock a moment after a process that was killed in the midst of a write looks gone. Whoever follows at
-/// once tries for a second before he says that somebody is there.
+/// The system may release a lock slightly after a process that was killed during a write appears to
+/// be gone, so this retries for one second.
 pub(crate) fn lock(data: &Path) -> io::Result<Option<File>> {
     let lock = File::create(data.join("lock"))?;
     for _ in 0..50 {
@@ -49,104 +50,107 @@ pub(crate) fn lock(data: &Path) -> io::Result<Option<File>> {
 /// The only data directory format that this version reads and writes.
 pub const FORMAT: u32 = 6;
 
-/// An opened data directory. Dropping it lets go of the lock.
-pub struct Directory {
+/// An opened data directory. Dropping it releases the lock.
+pub struct DataDirectory {
     path: PathBuf,
-    ours: OnDisk,
-    before: Before,
+    expected: IdentityFile,
+    prior_state: PriorDirectoryState,
     _lock: File,
 }
 
-/// What a directory was before it was opened.
-enum Before {
-    /// Nothing, and somebody says that this is right.
+/// The state in which a directory was found.
+enum PriorDirectoryState {
+    /// Empty, and the operator declared a first start.
     New,
-    /// Nothing.
+    /// Unexpectedly empty.
     Empty,
-    /// This node's, and the engine's files are gone.
+    /// It belongs to this node, but the engine's files are missing.
     NoStore,
-    /// This node's, at that place.
-    Elsewhere(Place),
-    /// As it should be.
-    Whole,
+    /// It belongs to this node, but was last used at this other location.
+    Relocated(DirectoryLocation),
+    /// Complete and at its previous location.
+    Intact,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct OnDisk {
+struct IdentityFile {
     format: u32,
     cluster: ClusterId,
     node: NodeId,
-    place: Place,
+    #[serde(rename = "place")]
+    location: DirectoryLocation,
 }
 
-/// Where a directory lies. A copy lies elsewhere, and so does what was restored from one.
+/// The physical location of a directory. It differs for a copy or a restored directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Place {
-    /// For people; a directory may be moved.
+struct DirectoryLocation {
+    /// Used only in messages, since a directory may be renamed.
     path: PathBuf,
     device: u64,
     inode: u64,
-    /// Empty where the system has none.
+    /// The machine ID; empty if the system has none.
     machine: String,
 }
 
-impl Place {
-    fn of(path: &Path) -> io::Result<Place> {
-        let about = fs::metadata(path)?;
+impl DirectoryLocation {
+    fn for_path(path: &Path) -> io::Result<DirectoryLocation> {
+        let metadata = fs::metadata(path)?;
         let machine = small_file::read_text(Path::new(MACHINE_ID), SETTINGS_BYTES_MAX);
-        Ok(Place {
+        Ok(DirectoryLocation {
             path: fs::canonicalize(path)?,
-            device: about.dev(),
-            inode: about.ino(),
+            device: metadata.dev(),
+            inode: metadata.ino(),
             machine: machine.map(|id| id.trim().to_owned()).unwrap_or_default(),
         })
     }
 
-    fn is(&self, other: &Place) -> bool {
+    fn is_same(&self, other: &DirectoryLocation) -> bool {
         (self.device, self.inode, &self.machine) == (other.device, other.inode, &other.machine)
     }
 }
 
-/// Where Linux keeps the name of the machine.
+/// The file in which Linux stores the machine ID.
 const MACHINE_ID: &str = "/etc/machine-id";
 
-/// Why a data directory cannot be used. Each says the path and the mend.
+/// The reason that a data directory cannot be used. Each message includes the path and, if
+/// possible, the next step.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// The system refused.
+    /// A file system operation failed.
     #[error("cannot use the data directory {path}: {source}")]
     Io {
         /// The path.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error(
-        "another process uses the data directory {path}; stop it first, or give this node its own directory"
+        "the data directory {path} is in use by another process; stop it first, or give \
+             this node its own directory"
     )]
     InUse {
         /// The path.
         path: PathBuf,
     },
-    /// Something else is in there.
+    /// The directory contains unrelated files.
     #[error("{path} holds files but no Atoll data; choose an empty directory")]
     Foreign {
         /// The path.
         path: PathBuf,
     },
-    /// A restore has begun here and not ended.
+    /// A restore into this directory did not finish.
     #[error(
-        "the restore of {path} was interrupted, and there are no data in it yet; repeat it (`atoll cluster restore`), or remove \
-         {path} if the node shall start empty"
+        "the restore of {path} was interrupted and it contains no data yet; repeat it \
+             (`atoll cluster restore`), or remove {path} to start the node empty"
     )]
     HalfRestored {
         /// The path.
         path: PathBuf,
     },
-    /// Written by another version.
+    /// The directory has an unsupported format.
     #[error(
         "{path} has data format {found}, but this version of Atoll supports only format {FORMAT}; \
          no data was changed. Use the version that wrote the directory, or move the directory \
@@ -155,25 +159,26 @@ pub enum DirectoryError {
     Format {
         /// The path.
         path: PathBuf,
-        /// The number found.
+        /// The format that was found.
         found: String,
     },
-    /// Another node's.
+    /// The directory belongs to another node.
     #[error(
-        "{path} belongs to node {node} of cluster {cluster}; correct `data` or `node` in the configuration"
+        "{path} belongs to node {node} of cluster {cluster}; correct `data` or `node` in \
+             the configuration"
     )]
     OtherNode {
         /// The path.
         path: PathBuf,
-        /// Whose it is.
+        /// The node that it belongs to.
         node: NodeId,
-        /// Of which cluster.
+        /// The cluster that it belongs to.
         cluster: ClusterId,
     },
 }
 
-/// Makes a directory that only its owner can look into. From one that is there the other users of the machine are shut out, if it
-/// is ours to say so; what its group may do is the operator's choice.
+/// Creates a directory that only its owner can access. For an existing directory, removes the
+/// permissions of other users if possible, and leaves the group's permissions to the operator.
 fn make_private(path: &Path) -> io::Result<()> {
     if let Some(above) = path.parent() {
         fs::create_dir_all(above)?;
@@ -189,11 +194,12 @@ fn make_private(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-impl Directory {
-    /// Checks, without modifying anything, that `path` does not hold data of another format.
-    /// Must be called before the directory is locked, because locking creates a file.
+impl DataDirectory {
+    /// Checks, without modifying anything, that `path` does not hold data of another format. Must
+    /// be called before the directory is locked, because locking creates a file.
     ///
-    /// A missing or unreadable identity file passes: that is damage, which a restore may repair.
+    /// A missing or unreadable identity file passes: that is corruption, which a restore may
+    /// repair.
     ///
     /// # Errors
     /// [`DirectoryError::Format`].
@@ -209,7 +215,7 @@ impl Directory {
         Err(DirectoryError::Format { path: path.into(), found })
     }
 
-    /// Opens a data directory, locks it, and makes sure it is this node's.
+    /// Opens and locks a data directory, and checks that it belongs to this node.
     ///
     /// # Errors
     /// See [`DirectoryError`].
@@ -219,7 +225,7 @@ impl Directory {
         node: NodeId,
         first_start: bool,
     ) -> Result<Self, DirectoryError> {
-        Directory::check_format(path)?;
+        DataDirectory::check_format(path)?;
         let io = |source| DirectoryError::Io { path: path.into(), source };
         let empty = match fs::read_dir(path) {
             Ok(mut entries) => entries.next().is_none(),
@@ -227,29 +233,37 @@ impl Directory {
             Err(error) => return Err(io(error)),
         };
         let identity = path.join("identity");
-        if !identity.exists() && !empty && has_files_of_others(path) {
+        if !identity.exists() && !empty && has_foreign_files(path) {
             return Err(DirectoryError::Foreign { path: path.into() });
         }
         make_private(path).map_err(io)?;
         let lock = lock(path).map_err(io)?.ok_or(DirectoryError::InUse { path: path.into() })?;
-        let known = identity.exists(); // not before: whoever had the lock may have written it
-        let ours = OnDisk { format: FORMAT, cluster, node, place: Place::of(path).map_err(io)? };
-        let before = if known {
+        // Check only after locking: the previous lock holder may have written it.
+        let known = identity.exists();
+        let expected = IdentityFile {
+            format: FORMAT,
+            cluster,
+            node,
+            location: DirectoryLocation::for_path(path).map_err(io)?,
+        };
+        let prior_state = if known {
             let text = read_identity(path).map_err(io)?;
-            let found = check(path, &text, &ours)?;
+            let found = check(path, &text, &expected)?;
             match is_empty(&path.join("store")) {
-                _ if !found.place.is(&ours.place) => Before::Elsewhere(found.place),
-                true => Before::NoStore,
-                false => Before::Whole,
+                _ if !found.location.is_same(&expected.location) => {
+                    PriorDirectoryState::Relocated(found.location)
+                }
+                true => PriorDirectoryState::NoStore,
+                false => PriorDirectoryState::Intact,
             }
         } else {
-            begin_anew(path).map_err(io)?;
-            if first_start { Before::New } else { Before::Empty }
+            reset_directory(path).map_err(io)?;
+            if first_start { PriorDirectoryState::New } else { PriorDirectoryState::Empty }
         };
-        Ok(Directory { path: path.into(), ours, before, _lock: lock })
+        Ok(DataDirectory { path: path.into(), expected, prior_state, _lock: lock })
     }
 
-    /// The same for a node that starts: not in the middle of a restore.
+    /// Like [`DataDirectory::open`], for a starting node: also rejects an unfinished restore.
     ///
     /// # Errors
     /// See [`DirectoryError`].
@@ -259,63 +273,72 @@ impl Directory {
         node: NodeId,
         first_start: bool,
     ) -> Result<Self, DirectoryError> {
-        let directory = Directory::open(path, cluster, node, first_start)?;
+        let directory = DataDirectory::open(path, cluster, node, first_start)?;
         match path.join(RESTORING).exists() {
             true => Err(DirectoryError::HalfRestored { path: path.into() }),
             false => Ok(directory),
         }
     }
 
-    /// Says that data are being restored to this directory, until [`settle`](Directory::settle): no node starts from it empty.
+    /// Marks the directory as being restored until
+    /// [`commit_identity`](DataDirectory::commit_identity), so that no node starts from it while it
+    /// is empty.
     ///
     /// # Errors
-    /// It cannot be written.
-    pub fn expect_data(path: &Path) -> io::Result<()> {
+    /// The marker file cannot be written.
+    pub fn mark_restoring(path: &Path) -> io::Result<()> {
         make_private(path)?;
         File::create(path.join(RESTORING))?.sync_all()?;
         File::open(path)?.sync_all()
     }
 
-    /// Whether a node was served from this directory, so that it has a view of its own.
+    /// Returns true if a node has run from this directory, so that it contains a view.
     pub fn is_in_use(path: &Path) -> bool {
         path.join("identity").exists() && !is_empty(&path.join("store"))
     }
 
-    /// Whether the directory was empty, and was said to be.
+    /// Returns true if the directory was empty and the operator declared a first start.
     pub fn is_new(&self) -> bool {
-        matches!(self.before, Before::New)
+        matches!(self.prior_state, PriorDirectoryState::New)
     }
 
-    /// What has been lost, as far as one sees from here.
+    /// Returns a description of the data loss that is evident from the directory, if any.
     pub fn lost(&self) -> Option<String> {
         let path = self.path.display();
-        match &self.before {
-            Before::New | Before::Whole | Before::Elsewhere(_) => None,
-            Before::Empty => Some(format!("the data directory {path} is empty")),
-            Before::NoStore => Some(format!("{path} has no data in `store`")),
+        match &self.prior_state {
+            PriorDirectoryState::New
+            | PriorDirectoryState::Intact
+            | PriorDirectoryState::Relocated(_) => None,
+            PriorDirectoryState::Empty => Some(format!("the data directory {path} is empty")),
+            PriorDirectoryState::NoStore => Some(format!("{path} has no data in `store`")),
         }
     }
 
-    /// Where the directory lay when it was last in use, if that is another place.
+    /// Returns the path at which the directory was last used, if its location has changed.
     pub fn copied_from(&self) -> Option<&Path> {
-        match &self.before {
-            Before::Elsewhere(place) => Some(&place.path),
-            Before::New | Before::Empty | Before::NoStore | Before::Whole => None,
+        match &self.prior_state {
+            PriorDirectoryState::Relocated(location) => Some(&location.path),
+            PriorDirectoryState::New
+            | PriorDirectoryState::Empty
+            | PriorDirectoryState::NoStore
+            | PriorDirectoryState::Intact => None,
         }
     }
 
-    /// Makes the directory this node's, at this place, for good. To be called when the store itself knows what was lost, on
-    /// stable storage, and before anybody is served.
+    /// Durably records that the directory belongs to this node at this location. Call this after
+    /// any data loss is recorded durably in the store, and before serving requests.
     ///
     /// # Errors
-    /// It cannot be written.
-    pub fn settle(&self) -> Result<(), DirectoryError> {
+    /// The identity files cannot be written.
+    pub fn commit_identity(&self) -> Result<(), DirectoryError> {
         let identity = self.path.join("identity");
         let io = |source| DirectoryError::Io { path: identity.clone(), source };
         for name in IDENTITY_FILES {
             let file = self.path.join(name);
-            if !matches!(self.before, Before::Whole) || read_verified(&file).is_none() {
-                write_durably(&file, &self.ours).map_err(io)?;
+            if !matches!(self.prior_state, PriorDirectoryState::Intact)
+                || read_verified(&file).is_none()
+            {
+                write_durably(&file, &self.expected).map_err(io)?;
             }
         }
         for note in [UNSETTLED, RESTORING] {
@@ -327,25 +350,25 @@ impl Directory {
         Ok(())
     }
 
-    /// Where the engine keeps its files.
+    /// Returns the directory of the engine's files.
     pub fn store(&self) -> PathBuf {
         self.path.join("store")
     }
 
-    /// Where a node that may be broken on purpose looks for what shall go wrong.
+    /// Returns the path of the fault injection file.
     pub fn faults(&self) -> PathBuf {
         self.path.join("faults.toml")
     }
 
-    /// Where it is noted what operators do, and who is refused.
+    /// Returns the path of the audit log.
     pub fn audit(&self) -> PathBuf {
         self.path.join("audit.jsonl")
     }
 
-    /// The mark.
+    /// Opens the durable mark.
     ///
     /// # Errors
-    /// It cannot be opened.
+    /// The file cannot be opened.
     pub fn mark(&self) -> Result<DurableMark, DirectoryError> {
         let path = self.path.join("durable-mark");
         File::options()
@@ -359,14 +382,15 @@ impl Directory {
     }
 }
 
-/// Says that nobody was served from this directory yet.
+/// The marker file of a directory that has not served any request yet.
 const UNSETTLED: &str = "unsettled";
 
-/// Says that a restore has begun here and not ended.
+/// The marker file of an unfinished restore.
 const RESTORING: &str = "restoring";
 
-/// What may lie in a directory without an identity; anything else is somebody's. See [`set_aside`] for the last.
-const OURS: [&str; 11] = [
+/// The files allowed in a directory without an identity, besides those created by [`set_aside`].
+/// Any other file is foreign.
+const KNOWN_FILES: [&str; 11] = [
     "lock",
     "identity.copy",
     "identity.new",
@@ -381,20 +405,21 @@ const OURS: [&str; 11] = [
 ];
 const ASIDE: &str = "store.aside-";
 
-fn has_files_of_others(path: &Path) -> bool {
+fn has_foreign_files(path: &Path) -> bool {
     let Ok(entries) = fs::read_dir(path) else { return false };
     let names = entries.flatten().map(|entry| entry.file_name());
-    let ours = |name: &str| OURS.contains(&name) || name.starts_with(ASIDE);
-    names.into_iter().any(|name| !name.to_str().is_some_and(ours))
+    let is_known = |name: &str| KNOWN_FILES.contains(&name) || name.starts_with(ASIDE);
+    names.into_iter().any(|name| !name.to_str().is_some_and(is_known))
 }
 
-fn is_empty(folder: &Path) -> bool {
-    fs::read_dir(folder).map_or(true, |mut entries| entries.next().is_none())
+fn is_empty(dir: &Path) -> bool {
+    fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none())
 }
 
-/// Clears a directory without an identity. A start that was cut short has served nobody: what it left goes. A store that
-/// was in use and has lost its identity is set aside, for somebody may want to look into it.
-fn begin_anew(path: &Path) -> io::Result<()> {
+/// Clears a directory without an identity. The store of an interrupted first start has served
+/// nothing and is deleted. A store that was in use and has lost its identity is moved aside for
+/// inspection.
+fn reset_directory(path: &Path) -> io::Result<()> {
     let (store, unsettled) = (path.join("store"), path.join(UNSETTLED));
     if store.exists() {
         if unsettled.exists() {
@@ -407,17 +432,18 @@ fn begin_anew(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    File::create(&unsettled).map(drop) // a power loss may take it; the store is then set aside
+    // If a power loss removes the marker, the store is moved aside instead.
+    File::create(&unsettled).map(drop)
 }
 
-/// Gives a store the first name that is free.
+/// Renames a store to the first free `store.aside-N`.
 fn set_aside(path: &Path, store: &Path) -> io::Result<()> {
     let mut names = (1..).map(|number| path.join(format!("{ASIDE}{number}")));
-    let free = names.find(|aside| !aside.exists()).expect("numbers do not end");
+    let free = names.find(|aside| !aside.exists()).expect("the sequence is infinite");
     fs::rename(store, free)
 }
 
-fn check(path: &Path, text: &str, ours: &OnDisk) -> Result<OnDisk, DirectoryError> {
+fn check(path: &Path, text: &str, expected: &IdentityFile) -> Result<IdentityFile, DirectoryError> {
     let malformed = |found: String| DirectoryError::Format { path: path.into(), found };
     let table: toml::Table = text.parse().map_err(|_| malformed("unreadable".into()))?;
     match table.get("format").and_then(toml::Value::as_integer) {
@@ -425,8 +451,8 @@ fn check(path: &Path, text: &str, ours: &OnDisk) -> Result<OnDisk, DirectoryErro
         Some(found) => return Err(malformed(found.to_string())),
         None => return Err(malformed("unreadable".into())),
     }
-    let found: OnDisk = table.try_into().map_err(|_| malformed("unreadable".into()))?;
-    if (found.cluster, found.node) != (ours.cluster, ours.node) {
+    let found: IdentityFile = table.try_into().map_err(|_| malformed("unreadable".into()))?;
+    if (found.cluster, found.node) != (expected.cluster, expected.node) {
         return Err(DirectoryError::OtherNode {
             path: path.into(),
             node: found.node,
@@ -437,7 +463,7 @@ fn check(path: &Path, text: &str, ours: &OnDisk) -> Result<OnDisk, DirectoryErro
 }
 
 /// The two copies of the identity, in the order in which they are written. The presence of
-/// `identity` is what marks the directory as settled.
+/// `identity` marks the directory as initialized.
 const IDENTITY_FILES: [&str; 2] = ["identity.copy", "identity"];
 
 /// Returns the text of the first identity file whose checksum is valid. If neither is, returns
@@ -460,9 +486,9 @@ fn with_checksum(text: &str) -> String {
     format!("# checksum {:016x}\n{text}", xxhash_rust::xxh3::xxh3_64(text.as_bytes()))
 }
 
-/// The file appears whole or not at all, and is still there after a power loss.
-fn write_durably(path: &Path, content: &OnDisk) -> io::Result<()> {
-    let text = with_checksum(&toml::to_string(content).expect("plain data"));
+/// Writes the file atomically and durably.
+fn write_durably(path: &Path, content: &IdentityFile) -> io::Result<()> {
+    let text = with_checksum(&toml::to_string(content).expect("serialization cannot fail"));
     let next = path.with_extension("new");
     let mut file = File::create(&next)?;
     file.write_all(text.as_bytes())?;

@@ -1,186 +1,195 @@
-//! Free space on the disk, and what a node does when there is too little: it turns read-only before the disk stops it.
+//! Monitors free disk space, and makes the node read-only before the disk fills up.
 //!
-//! A read-only node takes no changes: no puts, no states from other nodes, no repairs of its own copy, no hints. It still
-//! reads, answers fetches and pings, hands writes to other owners and delivers the hints it holds. What only removes something
-//! goes on, and so does what the node writes for itself: leases, the notes of starts and stops. That is little, and without
-//! it nobody could empty the disk or stop the node in order. It takes writes again by itself as soon as there is room.
+//! A read-only node accepts no changes: no puts, replicated states, repairs or hints. It still
+//! serves reads, fetches and pings, forwards writes to other owners, and delivers its hints.
+//! Deletes continue, as do the node's own small metadata writes (counter reservations, start and
+//! stop records); without them the disk could not be emptied nor the node stopped cleanly. The node
+//! accepts writes again automatically once there is enough space.
 //!
 //! ```text
-//!                 free < needed
-//!      takes ───────────────────────▶ read-only            needed = the smaller of 5 % and 2 GiB
-//!     writes ◀───────────────────────
-//!              free ≥ needed × 1.25
+//!                free < reserve
+//!   writable ───────────────────────▶ read-only      reserve = the smaller of 5 % and 2 GiB
+//!            ◀───────────────────────
+//!             free ≥ reserve × 1.25
 //! ```
 //!
-//! The node looks every [`LOOK_EVERY`], and a burst between two looks makes it look sooner: see [`LOOK_AFTER_PART`].
+//! Free space is checked every [`POLL_INTERVAL`], and sooner during a burst of writes: see
+//! [`REFRESH_DIVISOR`].
 
 use std::{sync::Arc, time::Duration};
 
 use atoll_wire::{ErrorCode, Failure};
 use parking_lot::Mutex;
 
-use crate::storage::{Room, commit::Disk};
+use crate::storage::{DiskCapacity, commit::CommitQueue};
 
-/// How often a node looks at its disk. Space that others take or free is noticed so late.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Interval between checks of free space. It bounds the delay in noticing changes made by other
+/// processes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node needs this part of the file system free: a twentieth, 5 %.
-const NEEDED_PART: u64 = 20;
+/// The reserve is the file system's size divided by this: 5 %.
+const RESERVE_DIVISOR: u64 = 20;
 
-/// More than this need not be free, however large the file system is. It is many times what the
-/// engine may hold twice: a log file of 64 MiB that is being moved, and the tables of one merge, which hold names alone.
+/// Upper bound on the reserve. It is many times the data that the engine may store twice: a 64 MiB
+/// log file that is being rewritten, and the SSTables of one compaction, which contain only keys.
 ///
-/// A file system of less than 40 GiB has a smaller reserve, and below some 10 GiB a merge may use it up while the node is
-/// read-only. Then the node stops with exit code 10. Nothing that was acknowledged is lost by that.
-const NEEDED_BYTES_MAX: u64 = 2 << 30;
+/// A file system smaller than 40 GiB has a smaller reserve. Below about 10 GiB a compaction may
+/// exhaust it while the node is read-only. The node then stops with exit code 10, without losing
+/// acknowledged writes.
+const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
-/// A read-only node takes writes again when this part more is free than is needed, a quarter. Without it a node at the
-/// limit would change its mind with every table that the engine merges.
-const RECOVERY_PART: u64 = 4;
+/// A read-only node becomes writable when free space exceeds the reserve by 1/N: a quarter.
+/// Otherwise a node at the limit would switch state with every compaction.
+const HYSTERESIS_DIVISOR: u64 = 4;
 
-/// What a queued byte may come to take: once in the log, and for a short value once in a table.
+/// Disk bytes that a queued byte may need: one in the log and, for a short value, one in an
+/// SSTable.
 const COPIES: u64 = 2;
 
-/// After so large a part of what is needed was queued, an eighth, the node looks again without waiting for its time to
-/// come. So at most a quarter of the reserve ([`COPIES`]) is used up by what is taken between two looks, and the rest
-/// stays for the engine. What was queued before a look and is not on the disk yet is counted as taken by that look.
-const LOOK_AFTER_PART: u64 = 8;
+/// Free space is rechecked early once 1/N of the reserve (an eighth) has been queued. Writes
+/// between two checks thus use at most a quarter of the reserve ([`COPIES`]), leaving the rest for
+/// the engine. Each check counts queued, unwritten bytes as used.
+const REFRESH_DIVISOR: u64 = 8;
 
-/// At every so many looks the engine is told to give back what was removed since.
+/// Number of checks between requests to the engine to reclaim deleted data.
 const RECLAIM_EVERY: u64 = 10;
 
-/// How full the disk of a node is, as of the last look.
+/// The free space on a node's disk as of the last check.
 pub(crate) struct DiskSpace {
-    disk: Arc<Disk>,
-    seen: Mutex<Seen>,
+    disk: Arc<CommitQueue>,
+    usage: Mutex<DiskUsage>,
 }
 
 #[derive(Default)]
-struct Seen {
-    room: Option<Room>,
-    /// Why no writes are taken.
+struct DiskUsage {
+    capacity: Option<DiskCapacity>,
+    /// The reason that the node is read-only, if it is.
     read_only: Option<String>,
-    /// Something was removed while no writes were taken, and its space has not come back.
+    /// True if data was deleted and its space has not been reclaimed since.
     removed: bool,
-    /// Bytes that had been queued since the start, at the last look.
-    taken_bytes: u64,
+    /// The total bytes queued since startup, as of the last check.
+    total_queued_bytes: u64,
 }
 
 impl DiskSpace {
-    /// Looks for the first time: a node on a full disk starts read-only.
-    pub(crate) fn of(disk: Arc<Disk>) -> Self {
-        let headroom = DiskSpace { disk, seen: Mutex::default() };
-        headroom.look();
+    /// Creates the monitor and runs the first check, so that a node on a full disk starts
+    /// read-only.
+    pub(crate) fn new(disk: Arc<CommitQueue>) -> Self {
+        let headroom = DiskSpace { disk, usage: Mutex::default() };
+        headroom.refresh();
         headroom
     }
 
-    /// Looks how much is free, and turns read-only or back.
-    pub(crate) fn look(&self) {
-        self.look_into(&mut self.seen.lock());
+    /// Checks free space and updates the read-only state.
+    pub(crate) fn refresh(&self) {
+        self.refresh_locked(&mut self.usage.lock());
     }
 
-    /// Whether there is room for a change.
+    /// Checks that there is enough free space for a change.
     ///
     /// # Errors
-    /// The refusal: the node is read-only.
+    /// The node is read-only.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        let mut seen = self.seen.lock();
-        let look_after = match seen.room {
-            Some(room) => needed_bytes(room.total_bytes) / LOOK_AFTER_PART,
+        let mut usage = self.usage.lock();
+        let refresh_after = match usage.capacity {
+            Some(capacity) => reserve_bytes(capacity.total_bytes) / REFRESH_DIVISOR,
             None => u64::MAX,
         };
-        if self.disk.taken_bytes() - seen.taken_bytes >= look_after {
-            self.look_into(&mut seen);
+        if self.disk.total_queued_bytes() - usage.total_queued_bytes >= refresh_after {
+            self.refresh_locked(&mut usage);
         }
-        match &seen.read_only {
+        match &usage.read_only {
             None => Ok(()),
-            Some(why) => Err(Failure::refused(ErrorCode::ReadOnly, why)),
+            Some(reason) => Err(Failure::refused(ErrorCode::ReadOnly, reason)),
         }
     }
 
-    /// Something was removed: on a full disk its space must be asked back.
-    pub(crate) fn removed(&self) {
-        self.seen.lock().removed = true;
+    /// Records a deletion, whose space must be reclaimed explicitly if the disk is full.
+    pub(crate) fn record_removal(&self) {
+        self.usage.lock().removed = true;
     }
 
-    /// Tells the engine to give back what was removed while the disk was full.
+    /// Makes the engine reclaim deleted data if the node is read-only.
     fn reclaim(&self) {
-        let mut seen = self.seen.lock();
-        if seen.read_only.is_some() && std::mem::take(&mut seen.removed) {
+        let mut usage = self.usage.lock();
+        if usage.read_only.is_some() && std::mem::take(&mut usage.removed) {
             self.disk.reclaim();
         }
     }
 
-    /// Bytes free, as of the last look; 0 where nobody can tell.
+    /// Returns the free bytes as of the last check, or 0 if unknown.
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.seen.lock().room.map_or(0, |room| room.free_bytes)
+        self.usage.lock().capacity.map_or(0, |capacity| capacity.free_bytes)
     }
 
-    /// Why no writes are taken; empty if they are.
+    /// Returns the reason that the node is read-only, or an empty string.
     pub(crate) fn read_only(&self) -> String {
-        self.seen.lock().read_only.clone().unwrap_or_default()
+        self.usage.lock().read_only.clone().unwrap_or_default()
     }
 
-    /// Asks the file system on the caller's thread. That takes microseconds, as long as the disk answers at all; if
-    /// it does not, the next read waits on it as well.
-    fn look_into(&self, seen: &mut Seen) {
-        // in this order: what is applied in between counts twice, rather than not at all
+    /// Queries the file system on the caller's thread. This takes microseconds unless the disk
+    /// hangs, in which case the next read would block as well.
+    fn refresh_locked(&self, usage: &mut DiskUsage) {
+        // In this order, writes applied in between are counted twice rather than not at all.
         let queued_bytes = self.disk.queued_bytes();
-        seen.taken_bytes = self.disk.taken_bytes();
-        seen.room = self.disk.room();
-        let left = seen.room.map(|room| Room {
-            free_bytes: room.free_bytes.saturating_sub(queued_bytes * COPIES),
-            ..room
+        usage.total_queued_bytes = self.disk.total_queued_bytes();
+        usage.capacity = self.disk.capacity();
+        let left = usage.capacity.map(|capacity| DiskCapacity {
+            free_bytes: capacity.free_bytes.saturating_sub(queued_bytes * COPIES),
+            ..capacity
         });
-        let read_only = left.and_then(|left| judge(seen.read_only.is_some(), left));
-        match (&seen.read_only, &read_only) {
-            (None, Some(why)) => {
-                tracing::warn!(why, "read-only");
-                seen.removed = true; // or overwritten, before
+        let read_only = left.and_then(|left| read_only_reason(usage.read_only.is_some(), left));
+        match (&usage.read_only, &read_only) {
+            (None, Some(reason)) => {
+                tracing::warn!(reason, "disk is nearly full; the node is read-only");
+                usage.removed = true; // Earlier overwrites may also have left reclaimable space.
             }
-            (Some(_), None) => tracing::info!("takes writes again"),
+            (Some(_), None) => tracing::info!("disk space recovered; accepting writes again"),
             (None, None) | (Some(_), Some(_)) => {}
         }
-        seen.read_only = read_only;
+        usage.read_only = read_only;
     }
 }
 
-/// Looks for ever.
-pub(crate) async fn watch(space: Arc<DiskSpace>) {
-    for look in 1u64.. {
-        tokio::time::sleep(LOOK_EVERY).await;
-        space.look();
-        if look.is_multiple_of(RECLAIM_EVERY) {
+/// Checks free space periodically. Never returns.
+pub(crate) async fn monitor(space: Arc<DiskSpace>) {
+    for tick in 1u64.. {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        space.refresh();
+        if tick.is_multiple_of(RECLAIM_EVERY) {
             space.reclaim();
         }
     }
 }
 
-/// Bytes that must be free on a file system of this size.
-fn needed_bytes(total_bytes: u64) -> u64 {
-    (total_bytes / NEEDED_PART).min(NEEDED_BYTES_MAX)
+/// Returns the bytes that must be free on a file system of this size.
+fn reserve_bytes(total_bytes: u64) -> u64 {
+    (total_bytes / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX)
 }
 
-/// Why a node with so much room is read-only; `None` if it takes writes.
-fn judge(was_read_only: bool, room: Room) -> Option<String> {
-    let needed = needed_bytes(room.total_bytes);
+/// Returns the reason that a node with this free space is read-only, or `None` if it is writable.
+fn read_only_reason(was_read_only: bool, capacity: DiskCapacity) -> Option<String> {
+    let needed = reserve_bytes(capacity.total_bytes);
     let wanted = match was_read_only {
-        true if room.free_bytes >= needed => needed + needed / RECOVERY_PART,
+        true if capacity.free_bytes >= needed => needed + needed / HYSTERESIS_DIVISOR,
         true | false => needed,
     };
-    (room.free_bytes < wanted).then(|| {
-        let (free, wanted) = (size(room.free_bytes), size(wanted));
-        format!("free space {free} is below {wanted}; free some, it recovers by itself")
+    (capacity.free_bytes < wanted).then(|| {
+        let (free, wanted) = (format_size(capacity.free_bytes), format_size(wanted));
+        format!(
+            "free space {free} is below {wanted}; free up disk space and writes resume \
+                 automatically"
+        )
     })
 }
 
-/// A number of bytes as people compare it: 1.2 GiB.
-fn size(bytes: u64) -> String {
+/// Formats a byte count, e.g. "1.2 GiB".
+fn format_size(bytes: u64) -> String {
     let mut number = bytes as f64 / 1024.0;
     let mut units = ["KiB", "MiB", "GiB"].into_iter();
-    let mut unit = units.next().expect("three");
+    let mut unit = units.next().expect("there are three units");
     for next in units {
-        // what would be shown as 1000.0 or more is shown in the next unit
+        // A value that would be shown as 1000.0 or more uses the next unit.
         if number < 999.95 {
             break;
         }
@@ -195,9 +204,8 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    /// The smaller of 5 % and 2 GiB.
     #[test]
-    fn what_must_be_free() {
+    fn reserve_is_the_smaller_of_five_percent_and_2_gib() {
         for (total, needed) in [
             (0, 0),
             (GIB, GIB / 20),
@@ -206,34 +214,36 @@ mod tests {
             (41 * GIB, 2 * GIB),
             (u64::MAX, 2 * GIB),
         ] {
-            assert_eq!(needed_bytes(total), needed, "{total}");
+            assert_eq!(reserve_bytes(total), needed, "{total}");
         }
     }
 
-    /// Below what is needed the node turns read-only, and takes writes again only when a quarter more is free.
     #[test]
-    fn a_node_does_not_change_its_mind_at_the_limit() {
+    fn read_only_node_needs_a_quarter_above_the_reserve_to_become_writable() {
         let mut read_only = false;
-        let mut sees = |free_bytes| {
-            let why = judge(read_only, Room { free_bytes, total_bytes: 100 * GIB });
-            read_only = why.is_some();
-            why
+        let mut observe = |free_bytes| {
+            let reason =
+                read_only_reason(read_only, DiskCapacity { free_bytes, total_bytes: 100 * GIB });
+            read_only = reason.is_some();
+            reason
         };
-        assert_eq!(sees(2 * GIB), None);
-        let why = "free space 1.5 GiB is below 2.0 GiB; free some, it recovers by itself";
-        assert_eq!(sees(3 * GIB / 2).as_deref(), Some(why));
-        assert_eq!(sees(3 * GIB / 2).as_deref(), Some(why));
-        let why = "free space 2.2 GiB is below 2.5 GiB; free some, it recovers by itself";
-        assert_eq!(sees(9 * GIB / 4).as_deref(), Some(why));
-        assert!(sees(5 * GIB / 2 - 1).is_some());
-        assert_eq!(sees(5 * GIB / 2), None);
-        assert_eq!(sees(2 * GIB), None);
-        assert!(sees(2 * GIB - 1).is_some());
+        assert_eq!(observe(2 * GIB), None);
+        let reason = "free space 1.5 GiB is below 2.0 GiB; free up disk space and writes resume \
+                 automatically";
+        assert_eq!(observe(3 * GIB / 2).as_deref(), Some(reason));
+        assert_eq!(observe(3 * GIB / 2).as_deref(), Some(reason));
+        let reason = "free space 2.2 GiB is below 2.5 GiB; free up disk space and writes resume \
+                 automatically";
+        assert_eq!(observe(9 * GIB / 4).as_deref(), Some(reason));
+        assert!(observe(5 * GIB / 2 - 1).is_some());
+        assert_eq!(observe(5 * GIB / 2), None);
+        assert_eq!(observe(2 * GIB), None);
+        assert!(observe(2 * GIB - 1).is_some());
     }
 
     #[test]
-    fn sizes_are_said_in_fitting_units() {
-        for (bytes, said) in [
+    fn sizes_are_formatted_in_the_appropriate_unit() {
+        for (bytes, expected) in [
             (0, "0.0 KiB"),
             (1536, "1.5 KiB"),
             ((1 << 20) - 1, "1.0 MiB"),
@@ -242,7 +252,7 @@ mod tests {
             (12 * GIB + GIB / 5, "12.2 GiB"),
             (5000 * GIB, "5000.0 GiB"),
         ] {
-            assert_eq!(size(bytes), said);
+            assert_eq!(format_size(bytes), expected);
         }
     }
 }

@@ -1,11 +1,11 @@
-//! The store on a real disk: our own engine, [`atoll_engine`], with all spaces in one map.
+//! The on-disk store, backed by [`atoll_engine`] with all keyspaces in one map.
 //!
 //! ```text
-//!   name of a row in the engine:   space, 1 byte | name
+//!   engine key:   keyspace, 1 byte | row key
 //! ```
 //!
-//! The engine verifies everything that it reads and reports corruption as [`Damage`]. Records and
-//! the node's own rows have end-to-end checksums as well: see [`super::record`] and [`super::meta`].
+//! The engine verifies everything that it reads and reports corruption as [`StoreDamage`]. Records
+//! and metadata rows also have end-to-end checksums: see [`super::record`] and [`super::meta`].
 
 use std::{
     ops::{Bound, Range},
@@ -14,13 +14,13 @@ use std::{
     sync::Arc,
 };
 
-use atoll_engine::{Change, Directory, Engine, EngineError, Folder, Settings};
+use atoll_engine::{Engine, EngineDir, EngineError, EngineSettings, OsDirectory, RowChange};
 use atoll_ring::NodeId;
 use bytes::Bytes;
 
 use super::{
-    Damage, Entries, Page, ReadError, Room, Rows, Snapshot, Space, Store, StoreError, Verified,
-    Write,
+    DiskCapacity, Keyspace, RowIter, RowWrite, Store, StoreDamage, StoreEntryIter, StoreError,
+    StorePage, StoreReadError, StoreSnapshot, VerifyProgress,
 };
 use crate::mutation::{self, Mutation};
 
@@ -31,14 +31,14 @@ pub struct EngineStore {
     path: Option<PathBuf>,
 }
 
-/// A memtable of this size is written out. Each node has its own, see [`of_node`].
+/// The range of memtable flush thresholds. Each node picks its own value; see [`size_for_node`].
 ///
-/// The owners of a key take the same writes. With memtables of one size they would all write them out at the same
-/// moment, and no quorum could do without the slow ones.
+/// The owners of a key receive the same writes. With equal thresholds they would all flush at the
+/// same time, and no quorum could avoid the slow replicas.
 const MEMTABLE_BYTES: Range<usize> = 4 << 20..8 << 20;
 
 impl EngineStore {
-    /// Opens the store in a directory, or creates one of no node in particular.
+    /// Opens or creates the store in a directory, with settings that do not depend on a node ID.
     ///
     /// # Errors
     /// As [`EngineStore::open_for`].
@@ -52,10 +52,10 @@ impl EngineStore {
     /// A write failed, or the files have another format. Corrupt and missing files are not errors:
     /// see [`Store::damage`] and [`Store::lost`].
     pub fn open_for(node: NodeId, path: &Path) -> Result<Self, StoreError> {
-        let memtable_bytes = of_node(node, MEMTABLE_BYTES);
-        let folder = Directory::at(path).map_err(|error| StoreError(error.to_string()))?;
-        let settings = Settings { memtable_bytes, ..Settings::default() };
-        Ok(EngineStore { path: Some(path.into()), ..Self::open_in(folder, settings)? })
+        let memtable_bytes = size_for_node(node, MEMTABLE_BYTES);
+        let dir = OsDirectory::create_at(path).map_err(|error| StoreError(error.to_string()))?;
+        let settings = EngineSettings { memtable_bytes, ..EngineSettings::default() };
+        Ok(EngineStore { path: Some(path.into()), ..Self::open_in(dir, settings)? })
     }
 
     /// Opens or creates a store on any file system, such as [`atoll_engine::MemoryFs`]. The store
@@ -63,14 +63,14 @@ impl EngineStore {
     ///
     /// # Errors
     /// As [`EngineStore::open_for`].
-    pub fn open_in(folder: Arc<dyn Folder>, settings: Settings) -> Result<Self, StoreError> {
+    pub fn open_in(dir: Arc<dyn EngineDir>, settings: EngineSettings) -> Result<Self, StoreError> {
         let mut settings = settings;
         if mutation::is_on(Mutation::StopReplayAtDamage) {
-            settings.mutation = Some(atoll_engine::Mutation::StopReplayAtDamage);
+            settings.mutation = Some(atoll_engine::EngineMutation::StopReplayAtDamage);
         } else if mutation::is_on(Mutation::HideDamagedBlock) {
-            settings.mutation = Some(atoll_engine::Mutation::HideDamagedBlock);
+            settings.mutation = Some(atoll_engine::EngineMutation::HideDamagedBlock);
         }
-        Ok(EngineStore { engine: Engine::open(folder, settings).map_err(failed)?, path: None })
+        Ok(EngineStore { engine: Engine::open(dir, settings).map_err(failed)?, path: None })
     }
 
     /// Runs one step of background work for a store that was opened without threads. Returns
@@ -84,12 +84,12 @@ impl EngineStore {
 
     fn entries(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
-    ) -> impl Iterator<Item = Result<(Bytes, Bytes), ReadError>> + use<> {
-        let begin = name(space, prefix);
-        let after = after.map(|after| name(space, after));
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreReadError>> + use<> {
+        let begin = engine_key(space, prefix);
+        let after = after.map(|after| engine_key(space, after));
         let from = match &after {
             Some(after) if *after >= begin => Bound::Excluded(&after[..]),
             _ => Bound::Included(&begin[..]),
@@ -99,13 +99,13 @@ impl EngineStore {
 }
 
 impl Store for EngineStore {
-    fn get(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         Ok(self.read(space, row)?)
     }
 
     fn scan(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
@@ -113,30 +113,30 @@ impl Store for EngineStore {
         self.entries(space, prefix, after).take(limit).map(|row| Ok(row?)).collect()
     }
 
-    fn read(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.engine.get(&name(space, row)).map_err(unreadable)
+    fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
+        self.engine.get(&engine_key(space, row)).map_err(unreadable)
     }
 
     fn read_page(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
-    ) -> Result<Page, StoreError> {
-        let (mut page, mut entries) = (Page::default(), self.entries(space, prefix, after));
+    ) -> Result<StorePage, StoreError> {
+        let (mut page, mut entries) = (StorePage::default(), self.entries(space, prefix, after));
         while page.rows.len() < limit {
             match entries.next() {
                 Some(Ok(row)) => page.rows.push(row),
-                Some(Err(ReadError::Damaged(damage))) => page.damage.push(damage),
-                Some(Err(ReadError::Failed(error))) => return Err(error),
+                Some(Err(StoreReadError::Damaged(damage))) => page.damage.push(damage),
+                Some(Err(StoreReadError::Failed(error))) => return Err(error),
                 None => break,
             }
         }
         Ok(page)
     }
 
-    fn damage(&self) -> Vec<Damage> {
+    fn damage(&self) -> Vec<StoreDamage> {
         self.engine.damage().into_iter().map(damage_of).collect()
     }
 
@@ -148,12 +148,12 @@ impl Store for EngineStore {
         self.engine.resolve_damage(ids).map_err(failed)
     }
 
-    fn verify(&self, budget_bytes: u64) -> Result<Verified, StoreError> {
+    fn verify(&self, budget_bytes: u64) -> Result<VerifyProgress, StoreError> {
         self.engine.verify(budget_bytes).map_err(failed)
     }
 
-    fn apply(&self, writes: &[Write]) -> Result<(), StoreError> {
-        let changes = writes.iter().map(Change::from).collect();
+    fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
+        let changes = writes.iter().map(RowChange::from).collect();
         self.engine.apply(changes).map_err(failed)
     }
 
@@ -165,8 +165,8 @@ impl Store for EngineStore {
         self.engine.lost().map(str::to_owned)
     }
 
-    fn rows(&self, space: Space) -> u64 {
-        let (from, to) = (name(space, b""), [space as u8 + 1]);
+    fn rows(&self, space: Keyspace) -> u64 {
+        let (from, to) = (engine_key(space, b""), [space as u8 + 1]);
         self.engine.count(&from, Some(&to))
     }
 
@@ -174,37 +174,38 @@ impl Store for EngineStore {
         self.path.as_deref().map_or(0, blocks_under)
     }
 
-    fn room(&self) -> Option<Room> {
-        let seen = rustix::fs::statvfs(self.path.as_ref()?).ok()?;
-        let bytes = |blocks: u64| blocks.saturating_mul(seen.f_frsize);
-        // not f_bfree: what only root may take is of no use to us; and merging the tables may take their size once more
-        let free_bytes = bytes(seen.f_bavail).saturating_sub(self.engine.table_bytes());
-        Some(Room { free_bytes, total_bytes: bytes(seen.f_blocks) })
+    fn capacity(&self) -> Option<DiskCapacity> {
+        let stats = rustix::fs::statvfs(self.path.as_ref()?).ok()?;
+        let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+        // Not `f_bfree`: blocks reserved for root are unusable. A compaction may need the size of
+        // the SSTables again.
+        let free_bytes = bytes(stats.f_bavail).saturating_sub(self.engine.table_bytes());
+        Some(DiskCapacity { free_bytes, total_bytes: bytes(stats.f_blocks) })
     }
 
     fn reclaim(&self) {
         self.engine.reclaim();
     }
 
-    fn snapshot(&self) -> Arc<dyn Snapshot> {
-        Arc::new(Moment(self.engine.snapshot().map_err(failed)))
+    fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
+        Arc::new(EngineStoreSnapshot(self.engine.snapshot().map_err(failed)))
     }
 }
 
-/// The engine's snapshot of all spaces, or that there was none to be had.
-struct Moment(Result<atoll_engine::Snapshot, StoreError>);
+/// The engine's snapshot of all keyspaces, or the error from taking it.
+struct EngineStoreSnapshot(Result<atoll_engine::EngineSnapshot, StoreError>);
 
-impl Snapshot for Moment {
-    fn rows_after(&self, space: Space, after: Option<&[u8]>) -> Rows<'_> {
+impl StoreSnapshot for EngineStoreSnapshot {
+    fn rows_after(&self, space: Keyspace, after: Option<&[u8]>) -> RowIter<'_> {
         Box::new(self.entries_after(space, after).map(|row| Ok(row?)))
     }
 
-    fn entries_after(&self, space: Space, after: Option<&[u8]>) -> Entries<'_> {
+    fn entries_after(&self, space: Keyspace, after: Option<&[u8]>) -> StoreEntryIter<'_> {
         let snapshot = match &self.0 {
             Ok(snapshot) => snapshot,
             Err(error) => return Box::new(std::iter::once(Err(error.clone().into()))),
         };
-        let begin = name(space, after.unwrap_or_default());
+        let begin = engine_key(space, after.unwrap_or_default());
         let from = match after {
             Some(_) => Bound::Excluded(&begin[..]),
             None => Bound::Included(&begin[..]),
@@ -213,31 +214,33 @@ impl Snapshot for Moment {
     }
 }
 
-impl From<&Write> for Change {
-    fn from(write: &Write) -> Change {
-        Change { name: name(write.space, &write.row), value: write.value.clone() }
+impl From<&RowWrite> for RowChange {
+    fn from(write: &RowWrite) -> RowChange {
+        RowChange { key: engine_key(write.space, &write.row), value: write.value.clone() }
     }
 }
 
-fn name(space: Space, row: &[u8]) -> Vec<u8> {
+fn engine_key(space: Keyspace, row: &[u8]) -> Vec<u8> {
     let mut name = Vec::with_capacity(1 + row.len());
     name.push(space as u8);
     name.extend_from_slice(row);
     name
 }
 
-/// This node's size from a range. The multiples of the golden ratio, without what is before the point, lie far from one
-/// another for any few numbers in a row (Knuth, The Art of Computer Programming, volume 3, section 6.4).
-fn of_node(node: NodeId, range: Range<usize>) -> usize {
-    let share = u64::from(node.0.wrapping_mul(0x9e37_79b9)); // of 2^32
+/// Picks this node's value from a range. The fractional parts of multiples of the golden ratio are
+/// far apart for any few consecutive numbers (Knuth, The Art of Computer Programming, volume 3,
+/// section 6.4).
+fn size_for_node(node: NodeId, range: Range<usize>) -> usize {
+    let share = u64::from(node.0.wrapping_mul(0x9e37_79b9)); // A fraction of 2^32.
     range.start + (((range.end - range.start) as u64 * share) >> 32) as usize
 }
 
-/// Bytes really taken by the files in a folder: some are laid out ahead, so their length says nothing. A file that
-/// vanishes meanwhile counts as none.
-fn blocks_under(folder: &Path) -> u64 {
-    const BLOCK_BYTES: u64 = 512; // the unit of st_blocks, whatever the file system uses
-    let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
+/// Returns the bytes allocated to the files under a directory. File lengths are misleading because
+/// some files are preallocated. A file that is deleted concurrently counts as 0.
+fn blocks_under(dir: &Path) -> u64 {
+    // The unit of st_blocks, regardless of the file system's block size.
+    const BLOCK_BYTES: u64 = 512;
+    let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
     entries
         .flatten()
         .map(|entry| match entry.metadata() {
@@ -248,20 +251,20 @@ fn blocks_under(folder: &Path) -> u64 {
         .sum()
 }
 
-/// Removes the space from the name of a row.
-fn entry(row: Result<(Bytes, Bytes), EngineError>) -> Result<(Bytes, Bytes), ReadError> {
+/// Strips the keyspace prefix from an engine key.
+fn entry(row: Result<(Bytes, Bytes), EngineError>) -> Result<(Bytes, Bytes), StoreReadError> {
     row.map(|(name, value)| (name.slice(1..), value)).map_err(unreadable)
 }
 
-fn damage_of(damage: atoll_engine::Damage) -> Damage {
+fn damage_of(damage: atoll_engine::Damage) -> StoreDamage {
     let atoll_engine::Damage { id, first, last, cause } = damage;
-    Damage { id, first, last, cause }
+    StoreDamage { id, first, last, cause }
 }
 
-fn unreadable(error: EngineError) -> ReadError {
+fn unreadable(error: EngineError) -> StoreReadError {
     match error.damage() {
-        Some(damage) => ReadError::Damaged(damage_of(damage.clone())),
-        None => ReadError::Failed(failed(error)),
+        Some(damage) => StoreReadError::Damaged(damage_of(damage.clone())),
+        None => StoreReadError::Failed(failed(error)),
     }
 }
 
@@ -273,12 +276,13 @@ fn failed(error: EngineError) -> StoreError {
 mod tests {
     use super::*;
 
-    /// With one size for all, the owners of a key wrote their memtables out at the same moment.
+    /// With equal sizes, all owners of a key would flush at the same time.
     #[test]
-    fn memtables_are_not_in_step() {
+    fn consecutive_node_ids_get_different_memtable_sizes() {
         for first in 0..1000 {
-            let mut sizes: Vec<usize> =
-                (first..first + 5).map(|node| of_node(NodeId(node), MEMTABLE_BYTES)).collect();
+            let mut sizes: Vec<usize> = (first..first + 5)
+                .map(|node| size_for_node(NodeId(node), MEMTABLE_BYTES))
+                .collect();
             sizes.sort_unstable();
             assert!(sizes.iter().all(|size| MEMTABLE_BYTES.contains(size)));
             assert!(sizes.windows(2).all(|two| two[1] - two[0] > 1 << 19), "{first}: {sizes:?}");

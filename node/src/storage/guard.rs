@@ -1,25 +1,25 @@
-//! Turns damage that the store reports into durable state from which the node can recover.
+//! Turns corruption that the store reports into durable state from which the node can recover.
 //!
-//! [`GuardedStore`] wraps a store. A read that meets damage records it, tells the store to discard
-//! the damaged data, and is repeated. The read then returns whatever is left, so **a caller that
-//! draws a conclusion from data rows must consult the quarantine after the read**
+//! [`GuardedStore`] wraps a store. A read that encounters corruption records it, makes the store
+//! discard the corrupt data, and is retried. The read then returns whatever is left, so **a caller
+//! that draws a conclusion from data rows must consult the quarantine after the read**
 //! (`replica::quarantine`).
 //!
-//! | damaged space | consequence |
+//! | corrupt keyspace | consequence |
 //! |---|---|
 //! | `Data`, `Digests` | a [`DamagedRange`], until `repair::ranges` releases it |
-//! | `Meta`, `Mirror` | repaired from the other one; if both are damaged, [`Store::lost`] at the next start |
+//! | `Meta`, `Mirror` | repaired from the other; if both are corrupt, [`Store::lost`] at next start |
 //! | `Hints` | none: the write also went to the replicas that acknowledged it |
-//! | `Quarantine` | none: the names of quarantined keys are also in `Meta` |
+//! | `Quarantine` | none: the quarantined row keys are also in `Meta` |
 //!
 //! ```text
-//!   meta   damage/<id><space>   postcard   reported damage that has not been processed yet
+//!   meta   damage/<id><space>   postcard   reported corruption that has not been processed yet
 //!   meta   range/<id>           postcard   a quarantined range of data rows
-//!   meta   damage-count         u64        how often damage was processed
-//!   meta   metadata-lost        text       why the next start must assume a loss of memory
+//!   meta   damage-count         u64        the number of times that corruption was processed
+//!   meta   metadata-lost        text       the reason that the next start must assume data loss
 //! ```
 //!
-//! The `damage/` rows are synced before the store forgets the damage, so a crash loses no report.
+//! The `damage/` rows are synced before the store discards its report, so a crash loses none.
 
 use std::{
     collections::BTreeMap,
@@ -33,44 +33,47 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{ReadError, Room, Snapshot, Space, Store, StoreError, Verified, Write, meta, rows};
+use super::{
+    DiskCapacity, Keyspace, RowWrite, Store, StoreError, StoreReadError, StoreSnapshot,
+    VerifyProgress, meta, rows,
+};
 
 mod mirror;
 mod ranges;
 
-use mirror::Side;
-pub use ranges::{DamagedRange, Loss, RowRange};
+use mirror::MetadataCopy;
+pub use ranges::{DamagedRange, RangeLoss, RowRange};
 
-/// The maximum number of attempts of one read. Each failed attempt finds new damage.
+/// The maximum number of attempts of one read. Each failed attempt finds new corruption.
 const ATTEMPTS_MAX: usize = 1024;
 
-/// A store whose reads do not fail because of damage, and whose metadata is mirrored.
+/// A store whose reads do not fail because of corruption, and whose metadata is mirrored.
 pub struct GuardedStore {
     inner: Arc<dyn Store>,
     /// Held during every write, so that the metadata does not change while it is repaired.
     writing: Mutex<()>,
-    /// Locked after `writing`, and held while damage is processed: a thread that has read a stale
-    /// row in the meantime waits here until the row's range is listed.
-    state: Mutex<State>,
-    /// False only if no range is quarantined and no damage is being processed.
+    /// Locked after `writing`, and held while corruption is processed: a thread that has read a
+    /// stale row in the meantime waits here until the row's range is listed.
+    state: Mutex<GuardState>,
+    /// False only if no range is quarantined and no corruption is being processed.
     is_active: AtomicBool,
     count: AtomicU64,
     /// True while the `metadata-lost` row found at startup has not been acted on.
     must_clear_loss: AtomicBool,
     lost: Option<String>,
-    /// Notified when the quarantined ranges change or damage has been processed.
+    /// Notified when the quarantined ranges change or corruption has been processed.
     pub(crate) changed: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct GuardState {
     ranges: BTreeMap<u64, DamagedRange>,
     next_id: u64,
 }
 
-impl State {
+impl GuardState {
     /// Adds a range and returns the write that records it.
-    fn insert(&mut self, rows: RowRange, loss: Loss, origin: Option<u64>) -> Write {
+    fn insert(&mut self, rows: RowRange, loss: RangeLoss, origin: Option<u64>) -> RowWrite {
         let id = self.next_id;
         self.next_id += 1;
         let write = encode_range(rows::range(id), &rows, loss);
@@ -78,18 +81,18 @@ impl State {
         write
     }
 
-    /// Adds new damage. Where both records and digests are damaged, the keys are unknown.
-    fn add_damage(&mut self, rows: &RowRange, loss: Loss) -> Vec<Write> {
+    /// Adds a corrupt range. Where both records and digests are corrupt, the keys are unknown.
+    fn add_damage(&mut self, rows: &RowRange, loss: RangeLoss) -> Vec<RowWrite> {
         let others = self.ranges.values().filter(|it| it.loss.is_local() && it.loss != loss);
         let both: Vec<RowRange> = others.filter_map(|it| it.rows.intersection(rows)).collect();
         let mut writes = vec![self.insert(rows.clone(), loss, None)];
-        writes.extend(both.into_iter().map(|rows| self.insert(rows, Loss::ALL_KEYS, None)));
+        writes.extend(both.into_iter().map(|rows| self.insert(rows, RangeLoss::ALL_KEYS, None)));
         writes
     }
 }
 
 impl GuardedStore {
-    /// Wraps a store, processes the damage that it knows of, and repairs its metadata.
+    /// Wraps a store, processes its known corruption, and repairs its metadata.
     ///
     /// # Errors
     /// The store has failed.
@@ -106,15 +109,15 @@ impl GuardedStore {
             changed: Notify::new(),
         };
         guard.check_metadata()?;
-        if let Some(sealed) = guard.get(Space::Meta, rows::METADATA_LOST)? {
-            let why = meta::open(rows::METADATA_LOST, &sealed)?;
-            guard.lost = Some(String::from_utf8_lossy(&why).into_owned());
+        if let Some(sealed) = guard.get(Keyspace::Meta, rows::METADATA_LOST)? {
+            let reason = meta::open(rows::METADATA_LOST, &sealed)?;
+            guard.lost = Some(String::from_utf8_lossy(&reason).into_owned());
             guard.must_clear_loss = AtomicBool::new(true);
         }
         Ok(guard)
     }
 
-    /// Processes the damage that the store has found in the background, if there is any.
+    /// Processes any corruption that the store has found in the background.
     ///
     /// # Errors
     /// The store has failed.
@@ -122,7 +125,7 @@ impl GuardedStore {
         if self.inner.damage().is_empty() { Ok(()) } else { self.check_metadata() }
     }
 
-    /// Reads and repairs both copies of the metadata, and processes all known damage.
+    /// Reads and repairs both copies of the metadata, and processes all known corruption.
     ///
     /// # Errors
     /// The store has failed.
@@ -132,8 +135,8 @@ impl GuardedStore {
         self.is_active.store(true, Ordering::SeqCst);
         for _ in 0..ATTEMPTS_MAX {
             self.record_damage()?;
-            let primary = self.inner.read_page(Space::Meta, b"", None, usize::MAX)?;
-            let mirror = self.inner.read_page(Space::Mirror, b"", None, usize::MAX)?;
+            let primary = self.inner.read_page(Keyspace::Meta, b"", None, usize::MAX)?;
+            let mirror = self.inner.read_page(Keyspace::Mirror, b"", None, usize::MAX)?;
             if primary.damage.is_empty() && mirror.damage.is_empty() {
                 self.recover(&mut state, primary.rows, mirror.rows)?;
                 self.is_active.store(!state.ranges.is_empty(), Ordering::SeqCst);
@@ -143,7 +146,7 @@ impl GuardedStore {
         Err(endless_damage())
     }
 
-    /// Takes over the store's damage reports: writes them down, then lets the store forget them.
+    /// Persists the store's corruption reports and then resolves them in the store.
     fn record_damage(&self) -> Result<(), StoreError> {
         let reported = self.inner.damage();
         if reported.is_empty() {
@@ -151,12 +154,12 @@ impl GuardedStore {
         }
         let mut writes = Vec::new();
         for damage in &reported {
-            tracing::warn!(cause = damage.cause, "stored data is damaged; starting recovery");
-            for space in Space::ALL {
+            tracing::warn!(cause = damage.cause, "stored data is corrupt; starting recovery");
+            for space in Keyspace::ALL {
                 let Some((first, last)) = damage.range_in(space) else { continue };
                 let range = postcard::to_stdvec(&RowRange::spanning(&first, last));
                 let row = [rows::DAMAGE, &damage.id.to_be_bytes(), &[space as u8]].concat();
-                writes.push(meta::write(row.into(), &range.expect("plain data")));
+                writes.push(meta::write(row.into(), &range.expect("serialization cannot fail")));
             }
         }
         self.apply_own(writes)?;
@@ -164,45 +167,47 @@ impl GuardedStore {
         self.inner.resolve_damage(&reported.iter().map(|it| it.id).collect::<Vec<_>>())
     }
 
-    /// Repairs the metadata, loads the quarantined ranges and acts on the recorded damage.
+    /// Repairs the metadata, loads the quarantined ranges and processes the recorded corruption.
     fn recover(
         &self,
-        state: &mut State,
+        state: &mut GuardState,
         primary: Vec<(Bytes, Bytes)>,
         mirror: Vec<(Bytes, Bytes)>,
     ) -> Result<(), StoreError> {
         let [mut primary, mut mirror] = [primary, mirror]
-            .map(|rows| Side { rows: rows.into_iter().collect(), damaged: Vec::new() });
+            .map(|rows| MetadataCopy { rows: rows.into_iter().collect(), damaged: Vec::new() });
         let mut reports = take_reports(&mut primary);
         reports.extend(take_reports(&mut mirror));
-        let damaged_in = |space: Space| -> Vec<RowRange> {
+        let damaged_in = |space: Keyspace| -> Vec<RowRange> {
             let of_space = reports.iter().filter(|(row, _)| row.last() == Some(&(space as u8)));
             of_space.filter_map(|(_, range)| range.clone()).collect()
         };
-        primary.damaged = damaged_in(Space::Meta);
+        primary.damaged = damaged_in(Keyspace::Meta);
         // A store that was just restored has no mirror yet.
         mirror.damaged =
-            if mirror.rows.is_empty() { vec![RowRange::ALL] } else { damaged_in(Space::Mirror) };
+            if mirror.rows.is_empty() { vec![RowRange::ALL] } else { damaged_in(Keyspace::Mirror) };
         let reconciled = mirror::reconcile(&primary, &mirror);
         self.load(state, &reconciled.rows)?;
 
         let mut writes = Vec::new();
-        for (space, loss) in [(Space::Data, Loss::Records), (Space::Digests, Loss::Digests)] {
+        for (space, loss) in
+            [(Keyspace::Data, RangeLoss::Records), (Keyspace::Digests, RangeLoss::Digests)]
+        {
             for range in damaged_in(space) {
                 writes.extend(state.add_damage(&range, loss));
             }
         }
         if !reconciled.lost.is_empty() {
-            let why = "both copies of some of the node's metadata were damaged";
-            tracing::error!("{why}; its next start will assume that it has lost data");
-            writes.push(meta::write(Bytes::from_static(rows::METADATA_LOST), why.as_bytes()));
+            let reason = "both copies of some of the node's metadata were corrupt";
+            tracing::error!("{reason}; its next start will assume that it has lost data");
+            writes.push(meta::write(Bytes::from_static(rows::METADATA_LOST), reason.as_bytes()));
         }
-        let quarantine = [rows::RANGE, rows::QUARANTINED].map(RowRange::of_prefix);
+        let quarantine = [rows::RANGE, rows::QUARANTINED].map(RowRange::for_prefix);
         let is_quarantine = |lost| quarantine.iter().any(|it| it.intersection(lost).is_some());
         if reconciled.lost.iter().any(is_quarantine) {
-            // The record of earlier damage is gone, so any row may be affected.
-            writes.extend(state.add_damage(&RowRange::ALL, Loss::Records));
-            writes.extend(state.add_damage(&RowRange::ALL, Loss::Digests));
+            // The record of earlier corruption is lost, so any row may be affected.
+            writes.extend(state.add_damage(&RowRange::ALL, RangeLoss::Records));
+            writes.extend(state.add_damage(&RowRange::ALL, RangeLoss::Digests));
         }
         if !reports.is_empty() {
             let count = self.count.fetch_add(1, Ordering::SeqCst) + 1;
@@ -217,8 +222,12 @@ impl GuardedStore {
         Ok(())
     }
 
-    /// Adds the stored ranges and damage count to those in memory.
-    fn load(&self, state: &mut State, stored: &BTreeMap<Bytes, Bytes>) -> Result<(), StoreError> {
+    /// Adds the stored ranges and corruption count to those in memory.
+    fn load(
+        &self,
+        state: &mut GuardState,
+        stored: &BTreeMap<Bytes, Bytes>,
+    ) -> Result<(), StoreError> {
         for (row, sealed) in stored {
             if row == rows::DAMAGE_COUNT {
                 self.count.fetch_max(meta::open_number(row, sealed)?, Ordering::SeqCst);
@@ -232,12 +241,13 @@ impl GuardedStore {
     }
 
     /// Applies writes that are not part of a commit. The caller holds `writing`.
-    fn apply_own(&self, mut writes: Vec<Write>) -> Result<(), StoreError> {
-        // A write makes the store forget a loss that the starting node has not seen yet.
-        if let Some(why) = &self.lost
+    fn apply_own(&self, mut writes: Vec<RowWrite>) -> Result<(), StoreError> {
+        // A write clears the store's loss report, which the starting node has not seen yet, so
+        // persist it.
+        if let Some(reason) = &self.lost
             && self.inner.lost().is_some()
         {
-            writes.push(meta::write(Bytes::from_static(rows::METADATA_LOST), why.as_bytes()));
+            writes.push(meta::write(Bytes::from_static(rows::METADATA_LOST), reason.as_bytes()));
         }
         writes.extend(mirror::copies_of(&writes));
         self.inner.apply(&writes)
@@ -251,7 +261,8 @@ impl GuardedStore {
         self.state.lock().ranges.values().filter(|range| filter(range)).cloned().collect()
     }
 
-    /// Returns how often damage has been processed in this store. It never decreases.
+    /// Returns the number of times that corruption has been processed in this store. It never
+    /// decreases.
     pub fn damage_count(&self) -> u64 {
         let _processed = self.is_active.load(Ordering::SeqCst).then(|| self.state.lock());
         self.count.load(Ordering::SeqCst)
@@ -264,7 +275,7 @@ impl GuardedStore {
 
     /// Quarantines the keys in a range. The range is durable no later than any later commit. An
     /// identical range is superseded, so that a repair in progress does not release it.
-    pub(crate) fn quarantine(&self, rows: RowRange, loss: Loss) -> Result<(), StoreError> {
+    pub(crate) fn quarantine(&self, rows: RowRange, loss: RangeLoss) -> Result<(), StoreError> {
         self.update(|state| {
             let mut writes = Vec::new();
             state.ranges.retain(|id, range| {
@@ -277,9 +288,13 @@ impl GuardedStore {
         })
     }
 
-    /// Replaces a range with the parts of it that are still damaged. The repairs of the other
-    /// parts must be durable. Does nothing if the range has been superseded.
-    pub(crate) fn replace(&self, id: u64, parts: Vec<(RowRange, Loss)>) -> Result<(), StoreError> {
+    /// Replaces a range with the parts of it that are still corrupt. The repairs of the other parts
+    /// must be durable. Does nothing if the range has been superseded.
+    pub(crate) fn replace(
+        &self,
+        id: u64,
+        parts: Vec<(RowRange, RangeLoss)>,
+    ) -> Result<(), StoreError> {
         self.update(|state| {
             let Some(old) = state.ranges.remove(&id) else { return Vec::new() };
             let parts = parts.into_iter();
@@ -288,7 +303,10 @@ impl GuardedStore {
         })
     }
 
-    fn update(&self, change: impl FnOnce(&mut State) -> Vec<Write>) -> Result<(), StoreError> {
+    fn update(
+        &self,
+        change: impl FnOnce(&mut GuardState) -> Vec<RowWrite>,
+    ) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
         let mut state = self.state.lock();
         let writes = change(&mut state);
@@ -298,15 +316,15 @@ impl GuardedStore {
         Ok(())
     }
 
-    /// Repeats a read until it meets no damage, which it reports as `None`.
+    /// Retries a read until it encounters no corruption, which `read` reports as `None`.
     fn retry<T>(
         &self,
-        space: Space,
+        space: Keyspace,
         read: impl Fn() -> Result<Option<T>, StoreError>,
     ) -> Result<T, StoreError> {
         for _ in 0..ATTEMPTS_MAX {
             // Metadata is stale while it is being repaired.
-            let repaired = (space == Space::Meta).then(|| self.state.lock());
+            let repaired = (space == Keyspace::Meta).then(|| self.state.lock());
             if let Some(result) = read()? {
                 return Ok(result);
             }
@@ -318,17 +336,17 @@ impl GuardedStore {
 }
 
 impl Store for GuardedStore {
-    fn get(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.retry(space, || match self.inner.read(space, row) {
             Ok(value) => Ok(Some(value)),
-            Err(ReadError::Damaged(_)) => Ok(None),
-            Err(ReadError::Failed(error)) => Err(error),
+            Err(StoreReadError::Damaged(_)) => Ok(None),
+            Err(StoreReadError::Failed(error)) => Err(error),
         })
     }
 
     fn scan(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
@@ -339,21 +357,21 @@ impl Store for GuardedStore {
         })
     }
 
-    fn verify(&self, budget_bytes: u64) -> Result<Verified, StoreError> {
+    fn verify(&self, budget_bytes: u64) -> Result<VerifyProgress, StoreError> {
         let verified = self.inner.verify(budget_bytes)?;
         self.process_damage()?;
         Ok(verified)
     }
 
-    fn apply(&self, writes: &[Write]) -> Result<(), StoreError> {
+    fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
         let mut extra = mirror::copies_of(writes);
-        // The first commit of a start records the loss in its own way.
+        // The first commit of a start records the loss separately, so this row can be cleared.
         if extra.iter().any(|write| write.row == rows::START)
             && self.must_clear_loss.swap(false, Ordering::Relaxed)
         {
             let cleared = removal(Bytes::from_static(rows::METADATA_LOST));
-            extra.extend([Write { space: Space::Mirror, ..cleared.clone() }, cleared]);
+            extra.extend([RowWrite { space: Keyspace::Mirror, ..cleared.clone() }, cleared]);
         }
         self.inner.apply(&[writes, &extra].concat())
     }
@@ -366,7 +384,7 @@ impl Store for GuardedStore {
         self.lost.clone()
     }
 
-    fn rows(&self, space: Space) -> u64 {
+    fn rows(&self, space: Keyspace) -> u64 {
         self.inner.rows(space)
     }
 
@@ -374,51 +392,53 @@ impl Store for GuardedStore {
         self.inner.disk_bytes()
     }
 
-    fn room(&self) -> Option<Room> {
-        self.inner.room()
+    fn capacity(&self) -> Option<DiskCapacity> {
+        self.inner.capacity()
     }
 
     fn reclaim(&self) {
         self.inner.reclaim();
     }
 
-    /// The snapshot contains the quarantined ranges. Reading it fails on any other damage.
-    fn snapshot(&self) -> Arc<dyn Snapshot> {
+    /// The snapshot contains the quarantined ranges. Reading it fails on any other corruption.
+    fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
         let _processed = self.state.lock();
         self.inner.snapshot()
     }
 }
 
-fn decode_range(row: &[u8], sealed: &Bytes) -> Result<(RowRange, Loss), StoreError> {
+fn decode_range(row: &[u8], sealed: &Bytes) -> Result<(RowRange, RangeLoss), StoreError> {
     postcard::from_bytes(&meta::open(row, sealed)?)
         .map_err(|error| StoreError(format!("malformed quarantine record: {error}")))
 }
 
-fn encode_range(row: Bytes, rows: &RowRange, loss: Loss) -> Write {
-    meta::write(row, &postcard::to_stdvec(&(rows, loss)).expect("plain data"))
+fn encode_range(row: Bytes, rows: &RowRange, loss: RangeLoss) -> RowWrite {
+    meta::write(row, &postcard::to_stdvec(&(rows, loss)).expect("serialization cannot fail"))
 }
 
 /// Returns the value of a `range/` row for a copy of the store that omits the digests, such as a
 /// backup. Without them, lost records can no longer be identified.
 pub(crate) fn range_without_digests(row: &Bytes, sealed: &Bytes) -> Result<Bytes, StoreError> {
     let (rows, loss) = decode_range(row, sealed)?;
-    let loss = if loss == Loss::Records { Loss::ALL_KEYS } else { loss };
+    let loss = if loss == RangeLoss::Records { RangeLoss::ALL_KEYS } else { loss };
     Ok(encode_range(row.clone(), &rows, loss).value.unwrap_or_default())
 }
 
 /// Removes the `damage/` rows from one copy of the metadata and returns their ranges.
-fn take_reports(side: &mut Side) -> BTreeMap<Bytes, Option<RowRange>> {
+fn take_reports(copy: &mut MetadataCopy) -> BTreeMap<Bytes, Option<RowRange>> {
     let is_report = |(row, _): &(Bytes, _)| row.starts_with(rows::DAMAGE);
-    let (reports, others) = std::mem::take(&mut side.rows).into_iter().partition(is_report);
-    side.rows = others;
+    let (reports, others) = std::mem::take(&mut copy.rows).into_iter().partition(is_report);
+    copy.rows = others;
     let range = |row: &Bytes, sealed| postcard::from_bytes(&meta::open(row, &sealed).ok()?).ok();
     reports.into_iter().map(|(row, sealed)| (row.clone(), range(&row, sealed))).collect()
 }
 
-fn removal(row: Bytes) -> Write {
-    Write { space: Space::Meta, row, value: None }
+fn removal(row: Bytes) -> RowWrite {
+    RowWrite { space: Keyspace::Meta, row, value: None }
 }
 
 fn endless_damage() -> StoreError {
-    StoreError(format!("a read found new damage {ATTEMPTS_MAX} times in a row; replace the disk"))
+    StoreError(format!(
+        "a read found new corruption {ATTEMPTS_MAX} times in a row; replace the disk"
+    ))
 }

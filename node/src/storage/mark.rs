@@ -1,7 +1,8 @@
 //! The durable mark: the number of the last fsynced commit, kept outside the storage engine.
 //!
 //! The engine cannot distinguish a truncated write-ahead log from a short one; the mark can. It is
-//! written after each sync and is not synced itself, so it may lag behind the store but never leads.
+//! written after each sync and is not synced itself, so it may lag behind the store but never
+//! leads.
 
 use std::{
     fs::File,
@@ -14,31 +15,31 @@ use std::{
 
 /// The number of the last fsynced commit. Clones share one mark.
 #[derive(Clone, Debug)]
-pub struct DurableMark(Place);
+pub struct DurableMark(MarkStorage);
 
 #[derive(Clone, Debug)]
-enum Place {
+enum MarkStorage {
     /// Holds the number (8 bytes, big-endian) and its checksum (8 bytes).
     File(Arc<File>),
     Memory(Arc<AtomicU64>),
 }
 
 impl DurableMark {
-    /// A mark in a file.
+    /// Creates a mark stored in a file.
     pub fn in_file(file: File) -> Self {
-        DurableMark(Place::File(Arc::new(file)))
+        DurableMark(MarkStorage::File(Arc::new(file)))
     }
 
-    /// A mark that outlives a simulated node as its disk does.
+    /// Creates an in-memory mark that, like a disk, outlives a simulated node.
     pub fn in_memory() -> Self {
-        DurableMark(Place::Memory(Arc::default()))
+        DurableMark(MarkStorage::Memory(Arc::default()))
     }
 
     /// Returns the commit number, or 0 if the mark is missing, unreadable or corrupt.
     pub fn read(&self) -> u64 {
         match &self.0 {
-            Place::Memory(marked) => marked.load(Ordering::Relaxed),
-            Place::File(file) => {
+            MarkStorage::Memory(marked) => marked.load(Ordering::Relaxed),
+            MarkStorage::File(file) => {
                 let mut bytes = [0; 16];
                 let is_read = file.read_exact_at(&mut bytes, 0).is_ok();
                 let commit = (u128::from_be_bytes(bytes) >> 64) as u64;
@@ -50,8 +51,8 @@ impl DurableMark {
     /// Records a commit number. A failed write is ignored, because the mark may lag.
     pub fn set(&self, commit: u64) {
         match &self.0 {
-            Place::Memory(marked) => marked.store(commit, Ordering::Relaxed),
-            Place::File(file) => drop(file.write_all_at(&encode(commit), 0)),
+            MarkStorage::Memory(marked) => marked.store(commit, Ordering::Relaxed),
+            MarkStorage::File(file) => drop(file.write_all_at(&encode(commit), 0)),
         }
     }
 }
@@ -62,11 +63,11 @@ fn encode(commit: u64) -> [u8; 16] {
 }
 
 /// Describes the loss if the store's last commit is older than the marked one.
-pub(super) fn behind(found: u64, marked: u64) -> Option<String> {
+pub(super) fn describe_lost_commits(found: u64, marked: u64) -> Option<String> {
     (found < marked).then(|| {
         format!(
-            "the store has lost its newest commits: it ends with number {found}, and {marked} was \
-             fsynced"
+            "the store has lost its newest commits: its last commit is {found}, but commit \
+                 {marked} was fsynced"
         )
     })
 }
@@ -78,7 +79,7 @@ mod tests {
     #[test]
     fn only_a_store_behind_the_mark_has_lost_commits() {
         for (found, is_lost) in [(0, true), (4, true), (5, false), (6, false)] {
-            assert_eq!(behind(found, 5).is_some(), is_lost, "{found}");
+            assert_eq!(describe_lost_commits(found, 5).is_some(), is_lost, "{found}");
         }
     }
 

@@ -1,11 +1,12 @@
-//! A store in memory with a crash model: what was not synced is lost, wholly or in part.
+//! An in-memory store with a crash model in which unsynced writes are lost, entirely or in part.
 //!
-//! It behaves like a disk whose cache is honest: applied batches are visible at once, `sync` makes them last, and a
-//! crash keeps some prefix of the batches that were applied since. A batch is never torn (the engine's log has checksums
-//! for that), only lost.
+//! It behaves like a correct disk with a write cache: applied batches are visible immediately,
+//! `sync` makes them durable, and a crash keeps some prefix of the batches applied since the last
+//! sync. A batch can be lost but never torn, which the engine's WAL ensures with checksums.
 //!
-//! A disk may also lie: lose batches that it had synced, from the end ([`MemoryStore::lose_tail`]), all it ever had
-//! ([`MemoryStore::wipe`]), or come back as an older copy of itself ([`MemoryStore::restore`]).
+//! It can also simulate a faulty disk that loses its most recent synced batches
+//! ([`MemoryStore::lose_tail`]), loses everything ([`MemoryStore::wipe`]), or reverts to an older
+//! copy ([`MemoryStore::restore`]).
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,61 +17,64 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Damage, Page, ReadError, Room, Snapshot, Space, Store, StoreError, Write};
+use super::{
+    DiskCapacity, Keyspace, RowWrite, Store, StoreDamage, StoreError, StorePage, StoreReadError,
+    StoreSnapshot,
+};
 
-/// Rows in memory, and which of them a crash would spare.
+/// In-memory rows, with a record of which would survive a crash.
 #[derive(Default)]
 pub struct MemoryStore {
-    state: Mutex<State>,
+    state: Mutex<MemoryState>,
 }
 
 #[derive(Clone, Default)]
-struct State {
-    visible: Rows,
-    synced: Rows,
+struct MemoryState {
+    visible: MemoryRows,
+    synced: MemoryRows,
     /// Batches applied since the last sync, oldest first.
-    unsynced: Vec<Vec<Write>>,
-    /// How to take back the newest synced batches, oldest first; at most [`TAIL_MAX`].
-    tail: VecDeque<Undo>,
-    room: Option<Room>,
-    /// Unresolved damage; see [`MemoryStore::lose_rows`].
-    damage: Vec<Damage>,
+    unsynced: Vec<Vec<RowWrite>>,
+    /// Undo records for the newest synced batches, oldest first; at most [`TAIL_MAX`].
+    tail: VecDeque<UndoBatch>,
+    capacity: Option<DiskCapacity>,
+    /// Unresolved corruption; see [`MemoryStore::lose_rows`].
+    damage: Vec<StoreDamage>,
     losses: u64,
 }
 
-type Name = (Space, Bytes);
-type Rows = BTreeMap<Name, Bytes>;
+type QualifiedRow = (Keyspace, Bytes);
+type MemoryRows = BTreeMap<QualifiedRow, Bytes>;
 
-/// What rows held before a batch, in the order in which it wrote them.
-type Undo = Vec<(Name, Option<Bytes>)>;
+/// The previous values of the rows that a batch wrote, in write order.
+type UndoBatch = Vec<(QualifiedRow, Option<Bytes>)>;
 
-/// Synced batches that can be lost from the end.
+/// Maximum number of synced batches that [`MemoryStore::lose_tail`] can lose.
 pub const TAIL_MAX: usize = 64;
 
 impl MemoryStore {
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new() -> Self {
         MemoryStore::default()
     }
 
-    /// Power loss: of the batches that were not synced only the first `keep` survive.
+    /// Simulates a power loss in which only the first `keep` unsynced batches survive.
     pub fn crash(&self, keep: usize) {
         let mut state = self.state.lock();
         let survivors: Vec<_> =
             std::mem::take(&mut state.unsynced).into_iter().take(keep).collect();
         for batch in survivors {
-            state.make_last(&batch);
+            state.make_durable(&batch);
         }
         state.visible = state.synced.clone();
     }
 
-    /// Power loss on a disk that had lied: of the batches that were synced the last few are lost too, and all that was
-    /// not. Returns how many could be lost.
+    /// Simulates a power loss on a disk that ignored syncs: loses all unsynced batches and up to
+    /// `batches` of the newest synced ones. Returns the number of synced batches lost.
     pub fn lose_tail(&self, batches: usize) -> usize {
         let mut state = self.state.lock();
         state.unsynced.clear();
-        let kept = state.tail.len().saturating_sub(batches);
-        let lost = state.tail.split_off(kept);
+        let retained = state.tail.len().saturating_sub(batches);
+        let lost = state.tail.split_off(retained);
         for (name, before) in lost.iter().rev().flat_map(|undo| undo.iter().rev()) {
             match before {
                 Some(value) => state.synced.insert(name.clone(), value.clone()),
@@ -81,57 +85,63 @@ impl MemoryStore {
         lost.len()
     }
 
-    /// An empty disk in the place of this one.
+    /// Simulates replacing the disk with an empty one.
     pub fn wipe(&self) {
         let mut state = self.state.lock();
-        *state = State { room: state.room, ..State::default() };
+        *state = MemoryState { capacity: state.capacity, ..MemoryState::default() };
     }
 
-    /// A disk that holds what this one had synced: what a backup takes, and a way to see what a fault would do.
+    /// Returns a new store with this store's synced rows, as a backup would contain them.
     pub fn copy(&self) -> MemoryStore {
         let synced = self.state.lock().synced.clone();
-        let state = State { visible: synced.clone(), synced, ..State::default() };
+        let state = MemoryState { visible: synced.clone(), synced, ..MemoryState::default() };
         MemoryStore { state: Mutex::new(state) }
     }
 
-    /// The same disk once more, what is not synced and what can be lost included.
-    pub fn twin(&self) -> MemoryStore {
+    /// Returns an exact clone, including unsynced batches and undo records.
+    pub fn clone_state(&self) -> MemoryStore {
         MemoryStore { state: Mutex::new(self.state.lock().clone()) }
     }
 
-    /// An older copy in the place of this disk.
+    /// Replaces the contents with the synced rows of an older copy.
     pub fn restore(&self, copy: &MemoryStore) {
         let synced = copy.state.lock().synced.clone();
         let mut state = self.state.lock();
-        *state = State { visible: synced.clone(), synced, room: state.room, ..State::default() };
+        *state = MemoryState {
+            visible: synced.clone(),
+            synced,
+            capacity: state.capacity,
+            ..MemoryState::default()
+        };
     }
 
-    /// What a power loss would leave in a row.
-    pub fn synced_row(&self, space: Space, row: &Bytes) -> Option<Bytes> {
+    /// Returns the value of a row that would survive a power loss.
+    pub fn synced_row(&self, space: Keyspace, row: &Bytes) -> Option<Bytes> {
         self.state.lock().synced.get(&(space, row.clone())).cloned()
     }
 
-    /// The rows that a power loss would spare.
-    pub fn synced(&self, space: Space) -> Vec<(Bytes, Bytes)> {
+    /// Returns the rows that would survive a power loss.
+    pub fn synced(&self, space: Keyspace) -> Vec<(Bytes, Bytes)> {
         let state = self.state.lock();
         let from = (space, Bytes::new());
         let rows = state.synced.range(from..).take_while(|((at, _), _)| *at == space);
         rows.map(|((_, row), value)| (row.clone(), value.clone())).collect()
     }
 
-    /// Batches a crash could take.
+    /// Returns the number of batches that a crash could lose.
     pub fn unsynced(&self) -> usize {
         self.state.lock().unsynced.len()
     }
 
-    /// How much fits from now on: each batch takes what its rows and values have in bytes, and gives nothing back.
-    /// `None`, and so from the beginning: nobody can tell.
-    pub fn set_room(&self, room: Option<Room>) {
-        self.state.lock().room = room;
+    /// Sets the simulated capacity. Each batch consumes the size of its keys and values, and space
+    /// is never freed. The default, `None`, means unknown.
+    pub fn set_capacity(&self, capacity: Option<DiskCapacity>) {
+        self.state.lock().capacity = capacity;
     }
 
-    /// Damages a row: flips a bit in the middle of its value, on disk and in view.
-    pub fn damage(&self, space: Space, row: &[u8]) -> bool {
+    /// Corrupts a row by flipping a bit in the middle of its value, both synced and visible.
+    /// Returns false if the row does not exist.
+    pub fn damage(&self, space: Keyspace, row: &[u8]) -> bool {
         let mut state = self.state.lock();
         let name = (space, Bytes::copy_from_slice(row));
         let Some(value) = state.visible.get(&name) else { return false };
@@ -144,22 +154,28 @@ impl MemoryStore {
         true
     }
 
-    /// Loses the rows of a space from `first` to `last` inclusive (`None` is the end of the space)
-    /// and reports that as damage, as the engine does for a corrupt block. With `older`, the rows
-    /// revert to their values in that copy of the store.
-    pub fn lose_rows(&self, space: Space, first: &[u8], last: Option<&[u8]>, older: Option<&Self>) {
+    /// Loses the rows of a keyspace from `first` to `last` inclusive (`None` is the end of the
+    /// keyspace) and reports that as corruption, as the engine does for a corrupt block. With
+    /// `older`, the rows revert to their values in that copy of the store.
+    pub fn lose_rows(
+        &self,
+        space: Keyspace,
+        first: &[u8],
+        last: Option<&[u8]>,
+        older: Option<&Self>,
+    ) {
         let name = |row: &[u8]| Bytes::from([&[space as u8], row].concat());
         let older = older.map(|older| older.synced(space)).unwrap_or_default();
         let state = &mut *self.state.lock();
         state.losses += 1;
-        let damage = Damage {
+        let damage = StoreDamage {
             id: state.losses,
             first: name(first),
             last: Some(name(last.unwrap_or(&[0xff; 34]))),
-            cause: "rows were lost on command".into(),
+            cause: "rows were lost by fault injection".into(),
         };
         let older = older.into_iter().filter(|(row, _)| damage.covers(space, row));
-        let older: Rows = older.map(|(row, value)| ((space, row), value)).collect();
+        let older: MemoryRows = older.map(|(row, value)| ((space, row), value)).collect();
         for rows in [&mut state.visible, &mut state.synced] {
             rows.retain(|(at, row), _| !damage.covers(*at, row));
             rows.extend(older.clone());
@@ -169,13 +185,13 @@ impl MemoryStore {
 }
 
 impl Store for MemoryStore {
-    fn get(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         Ok(self.state.lock().visible.get(&(space, Bytes::copy_from_slice(row))).cloned())
     }
 
     fn scan(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
@@ -195,26 +211,26 @@ impl Store for MemoryStore {
             .collect())
     }
 
-    fn read(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, ReadError> {
+    fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
         match Store::damage(self).into_iter().find(|damage| damage.covers(space, row)) {
-            Some(damage) => Err(ReadError::Damaged(damage)),
+            Some(damage) => Err(StoreReadError::Damaged(damage)),
             None => Ok(self.get(space, row)?),
         }
     }
 
     fn read_page(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
-    ) -> Result<Page, StoreError> {
+    ) -> Result<StorePage, StoreError> {
         let mut damage = Store::damage(self);
         damage.retain(|damage| damage.range_in(space).is_some());
-        Ok(Page { rows: self.scan(space, prefix, after, limit)?, damage })
+        Ok(StorePage { rows: self.scan(space, prefix, after, limit)?, damage })
     }
 
-    fn damage(&self) -> Vec<Damage> {
+    fn damage(&self) -> Vec<StoreDamage> {
         self.state.lock().damage.clone()
     }
 
@@ -223,14 +239,14 @@ impl Store for MemoryStore {
         Ok(())
     }
 
-    fn apply(&self, writes: &[Write]) -> Result<(), StoreError> {
+    fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
         let mut state = self.state.lock();
         for write in writes {
             write_one(&mut state.visible, write);
         }
-        if let Some(room) = &mut state.room {
-            let taken: usize = writes.iter().map(Write::bytes).sum();
-            room.free_bytes = room.free_bytes.saturating_sub(taken as u64);
+        if let Some(capacity) = &mut state.capacity {
+            let taken: usize = writes.iter().map(RowWrite::bytes).sum();
+            capacity.free_bytes = capacity.free_bytes.saturating_sub(taken as u64);
         }
         state.unsynced.push(writes.to_vec());
         Ok(())
@@ -239,12 +255,12 @@ impl Store for MemoryStore {
     fn sync(&self) -> Result<(), StoreError> {
         let mut state = self.state.lock();
         for batch in std::mem::take(&mut state.unsynced) {
-            state.make_last(&batch);
+            state.make_durable(&batch);
         }
         Ok(())
     }
 
-    fn rows(&self, space: Space) -> u64 {
+    fn rows(&self, space: Keyspace) -> u64 {
         self.state.lock().visible.keys().filter(|(at, _)| *at == space).count() as u64
     }
 
@@ -252,22 +268,22 @@ impl Store for MemoryStore {
         0
     }
 
-    fn room(&self) -> Option<Room> {
-        self.state.lock().room
+    fn capacity(&self) -> Option<DiskCapacity> {
+        self.state.lock().capacity
     }
 
     fn reclaim(&self) {}
 
-    fn snapshot(&self) -> Arc<dyn Snapshot> {
-        Arc::new(Copied(self.state.lock().visible.clone()))
+    fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
+        Arc::new(MemorySnapshot(self.state.lock().visible.clone()))
     }
 }
 
-/// All rows once more.
-struct Copied(Rows);
+/// A snapshot that holds a full copy of the rows.
+struct MemorySnapshot(MemoryRows);
 
-impl Snapshot for Copied {
-    fn rows_after(&self, space: Space, after: Option<&[u8]>) -> super::Rows<'_> {
+impl StoreSnapshot for MemorySnapshot {
+    fn rows_after(&self, space: Keyspace, after: Option<&[u8]>) -> super::RowIter<'_> {
         let from = match after {
             Some(row) => Bound::Excluded((space, Bytes::copy_from_slice(row))),
             None => Bound::Included((space, Bytes::new())),
@@ -278,8 +294,8 @@ impl Snapshot for Copied {
     }
 }
 
-impl State {
-    fn make_last(&mut self, batch: &[Write]) {
+impl MemoryState {
+    fn make_durable(&mut self, batch: &[RowWrite]) {
         let undo = batch.iter().map(|write| {
             let before = write_one(&mut self.synced, write);
             ((write.space, write.row.clone()), before)
@@ -292,8 +308,8 @@ impl State {
     }
 }
 
-/// Returns what the row held before.
-fn write_one(rows: &mut Rows, write: &Write) -> Option<Bytes> {
+/// Applies one write and returns the row's previous value.
+fn write_one(rows: &mut MemoryRows, write: &RowWrite) -> Option<Bytes> {
     let name = (write.space, write.row.clone());
     match &write.value {
         Some(value) => rows.insert(name, value.clone()),

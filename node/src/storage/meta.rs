@@ -1,4 +1,4 @@
-//! One row of the node's own affairs: a value, and a checksum over it and the row's name.
+//! A metadata row: a value, and a checksum over the value and the row key.
 //!
 //! ```text
 //!  0          length - 16
@@ -8,25 +8,25 @@
 //!  +----------+-------------+
 //! ```
 //!
-//! A lease that reads too low gives counters a second time, and the second write under a dot is dropped without a word. So
-//! these rows are verified as records are. [`super::guard`] keeps a second copy of each and repairs
-//! a damaged row before the node reads it.
+//! If a counter reservation reads too low, counters are reused, and the second write with the same
+//! dot is silently dropped. Metadata rows are therefore verified like records. [`super::guard`]
+//! keeps a second copy of each and repairs a corrupt row before the node reads it.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
-use super::{Space, StoreError, Write};
+use super::{Keyspace, RowWrite, StoreError};
 
 const CHECKSUM_BYTES: usize = 16;
 
-/// The write of a row.
-pub fn write(row: Bytes, value: &[u8]) -> Write {
+/// Builds the write of a metadata row, appending the checksum.
+pub fn write(row: Bytes, value: &[u8]) -> RowWrite {
     let mut sealed = BytesMut::with_capacity(value.len() + CHECKSUM_BYTES);
     sealed.put_slice(value);
     sealed.put_slice(&checksum(&row, value));
-    Write { space: Space::Meta, row, value: Some(sealed.freeze()) }
+    RowWrite { space: Keyspace::Meta, row, value: Some(sealed.freeze()) }
 }
 
-/// Takes the checksum off, if it is right.
+/// Verifies and strips the checksum.
 ///
 /// # Errors
 /// The checksum is invalid.
@@ -42,25 +42,29 @@ pub fn open(row: &[u8], sealed: &Bytes) -> Result<Bytes, StoreError> {
     if sealed[value_bytes..] == checksum(row, &value) { Ok(value) } else { Err(damaged()) }
 }
 
-/// The write of a row that holds a number.
-pub fn write_number(row: Bytes, number: u64) -> Write {
+/// Builds the write of a row that holds a number.
+pub fn write_number(row: Bytes, number: u64) -> RowWrite {
     write(row, &number.to_be_bytes())
 }
 
-/// The number in a row.
+/// Decodes a row that holds a number.
 ///
 /// # Errors
 /// As [`open`].
 pub fn open_number(row: &[u8], sealed: &Bytes) -> Result<u64, StoreError> {
     let value = open(row, sealed)?;
     let bytes = value.as_ref().try_into().map_err(|_| {
-        StoreError(format!("the row {} holds {} bytes, not 8", row.escape_ascii(), value.len()))
+        StoreError(format!(
+            "the metadata row {} has {} bytes, expected 8",
+            row.escape_ascii(),
+            value.len()
+        ))
     })?;
     Ok(u64::from_be_bytes(bytes))
 }
 
 /// Builds the write of a row that holds several numbers.
-pub fn write_numbers(row: Bytes, numbers: &[u64]) -> Write {
+pub fn write_numbers(row: Bytes, numbers: &[u64]) -> RowWrite {
     write(row, &numbers.iter().flat_map(|number| number.to_be_bytes()).collect::<Vec<_>>())
 }
 
@@ -72,13 +76,16 @@ pub fn open_numbers<const N: usize>(row: &[u8], sealed: &Bytes) -> Result<[u64; 
     let value = open(row, sealed)?;
     if value.len() != 8 * N {
         let (row, found) = (row.escape_ascii(), value.len());
-        return Err(StoreError(format!("the row {row} holds {found} bytes, not {}", 8 * N)));
+        return Err(StoreError(format!(
+            "the metadata row {row} has {found} bytes, expected {}",
+            8 * N
+        )));
     }
     let mut rest = &value[..];
     Ok(std::array::from_fn(|_| rest.get_u64()))
 }
 
-/// Computes the checksum over a row's name and value.
+/// Computes the checksum over a row's key and value.
 fn checksum(row: &[u8], value: &[u8]) -> [u8; 16] {
     let mut hash = blake3::Hasher::new();
     hash.update(&(row.len() as u64).to_le_bytes()).update(row).update(value);

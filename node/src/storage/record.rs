@@ -1,182 +1,189 @@
-//! One key's row: its state, the coordinator's note, and a checksum over both and the row's name.
+//! The row of one key: its state, a local note, and a checksum over both and the row key.
 //!
 //! ```text
 //!  0         1             17        18                    18, 42, 43 or 50
 //!  +---------+-------------+---------+---------------------+-------------------+
-//!  | format  | checksum    | note?   | note, if there is   | state             |
+//!  | format  | checksum    | note?   | optional note       | state             |
 //!  | 3       | 16 of xxh3  | 0 to 3  | 32, 24 or 25 bytes  | canonical bytes   |
 //!  +---------+-------------+---------+---------------------+-------------------+
 //! ```
 //!
-//! The engine's own checksums do not cover everything (a flipped bit in a journal header goes unnoticed), so each read
-//! verifies ours. The row's name is part of it: a record under another key's name is damaged too.
+//! This end-to-end checksum is verified on every read, in addition to the engine's own. It includes
+//! the row key, so a record stored under another key also counts as corrupt.
 //!
-//! It is there against damage, not against people: whoever can write to the disk can write a right one. A cryptographic
-//! hash would add a tenth to the cost of a read.
+//! The checksum protects against corruption, not tampering: an attacker who can write to the disk
+//! can compute a valid one. A cryptographic hash would add a tenth to the cost of a read.
 
-use atoll_antientropy::{DotNote, State};
+use atoll_antientropy::{CrdtState, DotNote};
 use atoll_paxos::Ballot;
 use atoll_ring::{Epoch, NodeId};
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::summary::Summary;
+use super::summary::RecordSummary;
 
 const FORMAT: u8 = 3;
 const CHECKSUM_AT: std::ops::Range<usize> = 1..17;
 const NOTE_FLAG_AT: usize = 17;
 const NOTE_AT: usize = 18;
 
-/// What this node alone must remember of a key; never replicated.
+/// Node-local metadata stored with a key. It is never replicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Note {
-    /// What it may claim with its next event.
+pub enum LocalNote {
+    /// The dot note, which determines the context that this node's next event may claim.
     Dot(DotNote),
-    /// Of a strong key: what it has promised, if that is above the ballot of the record.
+    /// For a strong key: the promised ballot, if it is higher than the record's.
     Promise(Ballot),
-    /// Of a strong key: the promise, beside a record that was copied during recovery.
+    /// For a strong key: the promised ballot, stored with a record that was copied during recovery.
     Copied(Ballot),
 }
 
-impl Note {
-    /// Bytes of a promise.
+impl LocalNote {
+    /// The encoded size of a promise.
     const PROMISE_BYTES: usize = 24;
 
     /// A promise and one byte of padding: notes are distinguished by their length.
-    const COPIED_BYTES: usize = Note::PROMISE_BYTES + 1;
+    const COPIED_BYTES: usize = LocalNote::PROMISE_BYTES + 1;
 
-    /// What it may claim with its next event.
+    /// Returns the dot note, if this is one.
     pub fn dot(&self) -> Option<&DotNote> {
         match self {
-            Note::Dot(note) => Some(note),
-            Note::Promise(_) | Note::Copied(_) => None,
+            LocalNote::Dot(note) => Some(note),
+            LocalNote::Promise(_) | LocalNote::Copied(_) => None,
         }
     }
 
-    /// The flag that stands before a note; 0: there is none.
-    pub(super) fn flag(note: Option<&Note>) -> u8 {
+    /// Returns the flag byte that precedes a note; 0 means no note.
+    pub(super) fn flag(note: Option<&LocalNote>) -> u8 {
         match note {
             None => 0,
-            Some(Note::Dot(_)) => 1,
-            Some(Note::Promise(_)) => 2,
-            Some(Note::Copied(_)) => 3,
+            Some(LocalNote::Dot(_)) => 1,
+            Some(LocalNote::Promise(_)) => 2,
+            Some(LocalNote::Copied(_)) => 3,
         }
     }
 
-    /// Bytes of the note behind such a flag; none if there is no such flag.
+    /// Returns the size of the note that follows a flag, or `None` if the flag is invalid.
     pub(super) fn bytes(flag: u8) -> Option<usize> {
         match flag {
             0 => Some(0),
             1 => Some(DotNote::BYTES),
-            2 => Some(Note::PROMISE_BYTES),
-            3 => Some(Note::COPIED_BYTES),
+            2 => Some(LocalNote::PROMISE_BYTES),
+            3 => Some(LocalNote::COPIED_BYTES),
             _ => None,
         }
     }
 
     pub(super) fn encode_into(&self, out: &mut Vec<u8>) {
         match self {
-            Note::Dot(note) => out.extend_from_slice(&note.encode()),
-            Note::Promise(ballot) | Note::Copied(ballot) => {
-                let Ballot { era, round, node, start } = ballot;
-                out.extend_from_slice(&era.0.to_be_bytes());
+            LocalNote::Dot(note) => out.extend_from_slice(&note.encode()),
+            LocalNote::Promise(ballot) | LocalNote::Copied(ballot) => {
+                let Ballot { partition_epoch, round, node, start } = ballot;
+                out.extend_from_slice(&partition_epoch.0.to_be_bytes());
                 out.extend_from_slice(&round.to_be_bytes());
                 out.extend_from_slice(&node.0.to_be_bytes());
                 out.extend_from_slice(&start.to_be_bytes());
-                out.extend(matches!(self, Note::Copied(_)).then_some(0));
+                out.extend(matches!(self, LocalNote::Copied(_)).then_some(0));
             }
         }
     }
 
-    /// The note in these bytes, which are as many as the flag says.
-    pub(super) fn decode(bytes: &[u8]) -> Result<Option<Note>, Damaged> {
+    /// Decodes a note. `bytes` must have the length indicated by the flag.
+    pub(super) fn decode(bytes: &[u8]) -> Result<Option<LocalNote>, CorruptRecord> {
         match bytes.len() {
             0 => Ok(None),
-            length @ (Note::PROMISE_BYTES | Note::COPIED_BYTES) => {
+            length @ (LocalNote::PROMISE_BYTES | LocalNote::COPIED_BYTES) => {
                 let long = |at| u64::from_be_bytes(*bytes[at..].first_chunk().expect("24 bytes"));
                 let short = |at| u32::from_be_bytes(*bytes[at..].first_chunk().expect("24 bytes"));
-                let (era, round, node) = (Epoch(long(0)), short(8), NodeId(short(12)));
-                let note = if length == Note::COPIED_BYTES { Note::Copied } else { Note::Promise };
-                Ok(Some(note(Ballot { era, round, node, start: long(16) })))
+                let (partition_epoch, round, node) = (Epoch(long(0)), short(8), NodeId(short(12)));
+                let note = if length == LocalNote::COPIED_BYTES {
+                    LocalNote::Copied
+                } else {
+                    LocalNote::Promise
+                };
+                Ok(Some(note(Ballot { partition_epoch, round, node, start: long(16) })))
             }
-            _ => DotNote::decode(bytes).map(|note| Some(Note::Dot(note))).map_err(|_| Damaged),
+            _ => DotNote::decode(bytes)
+                .map(|note| Some(LocalNote::Dot(note)))
+                .map_err(|_| CorruptRecord),
         }
     }
 }
 
-/// A row that holds what was written.
+/// A decoded and verified record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    /// What this node alone must remember of the key.
-    pub note: Option<Note>,
+pub struct StoredRecord {
+    /// The node-local metadata for the key.
+    pub note: Option<LocalNote>,
     /// The state.
-    pub state: State,
-    /// Its canonical bytes.
+    pub state: CrdtState,
+    /// The canonical encoding of the state.
     pub bytes: Bytes,
 }
 
-/// A record as it is written.
-pub struct Sealed {
+/// A record encoded for writing.
+pub struct EncodedRecord {
     /// The row's value.
     pub value: Bytes,
-    /// What is to be said of it in the row of digests.
-    pub summary: Summary,
-    /// How many bytes the state has.
+    /// The content of its digest row.
+    pub summary: RecordSummary,
+    /// The encoded size of the state.
     pub bytes: usize,
 }
 
-/// A row that is not what was written: missing, deleted and damaged are three different things.
+/// The error for a corrupt row, which is distinct from a missing or deleted one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the record is damaged")]
-pub struct Damaged;
+#[error("the record is corrupt")]
+pub struct CorruptRecord;
 
-impl Record {
-    /// The record of a state, ready to be written.
-    pub fn of(row: &[u8], note: Option<&Note>, state: &State) -> Sealed {
-        let mut out = begin(note);
+impl StoredRecord {
+    /// Encodes a state as a record and computes its summary.
+    pub fn build(row: &[u8], note: Option<&LocalNote>, state: &CrdtState) -> EncodedRecord {
+        let mut out = encode_header(note);
         let state_at = out.len();
         state.encode_into(&mut out);
-        let (summary, bytes) = (Summary::with(state, &out[state_at..]), out.len() - state_at);
-        Sealed { value: seal(row, out), summary, bytes }
+        let (summary, bytes) =
+            (RecordSummary::from_encoded(state, &out[state_at..]), out.len() - state_at);
+        EncodedRecord { value: seal(row, out), summary, bytes }
     }
 
-    /// The row's value for bytes of which nobody asks here whether they are a state.
-    pub fn encode(row: &[u8], note: Option<&Note>, state: &[u8]) -> Bytes {
-        let mut out = begin(note);
+    /// Builds a row's value from an encoded state without validating it.
+    pub fn encode(row: &[u8], note: Option<&LocalNote>, state: &[u8]) -> Bytes {
+        let mut out = encode_header(note);
         out.extend_from_slice(state);
         seal(row, out)
     }
 
-    /// Verifies and takes apart.
+    /// Verifies and decodes a row's value.
     ///
     /// # Errors
-    /// [`Damaged`], whatever is wrong: nobody should guess further.
-    pub fn decode(row: &[u8], value: &Bytes) -> Result<Record, Damaged> {
-        let note_bytes = value.get(NOTE_FLAG_AT).and_then(|flag| Note::bytes(*flag));
-        let state_at = NOTE_AT + note_bytes.ok_or(Damaged)?;
+    /// Returns [`CorruptRecord`] for any problem; no partial recovery is attempted.
+    pub fn decode(row: &[u8], value: &Bytes) -> Result<StoredRecord, CorruptRecord> {
+        let note_bytes = value.get(NOTE_FLAG_AT).and_then(|flag| LocalNote::bytes(*flag));
+        let state_at = NOTE_AT + note_bytes.ok_or(CorruptRecord)?;
         if value.len() < state_at
             || value[0] != FORMAT
             || value[CHECKSUM_AT] != quick_checksum(row, &value[NOTE_FLAG_AT..])
         {
-            return Err(Damaged);
+            return Err(CorruptRecord);
         }
-        let note = Note::decode(&value[NOTE_AT..state_at])?;
+        let note = LocalNote::decode(&value[NOTE_AT..state_at])?;
         let bytes = value.slice(state_at..);
-        // where the checksum was right and this is no state we have a bug, and nobody should guess further either
-        let state = State::decode(&bytes).map_err(|_| Damaged)?;
-        Ok(Record { note, state, bytes })
+        // A valid checksum with an invalid state indicates a bug. Treat it as corruption too.
+        let state = CrdtState::decode(&bytes).map_err(|_| CorruptRecord)?;
+        Ok(StoredRecord { note, state, bytes })
     }
 
-    /// What is to be said of it in the row of digests.
-    pub fn summary(&self) -> Summary {
-        Summary::with(&self.state, &self.bytes)
+    /// Returns the content of the record's digest row.
+    pub fn summary(&self) -> RecordSummary {
+        RecordSummary::from_encoded(&self.state, &self.bytes)
     }
 }
 
-/// All that comes before the state, still without a checksum.
-fn begin(note: Option<&Note>) -> Vec<u8> {
+/// Encodes everything that precedes the state, with a placeholder for the checksum.
+fn encode_header(note: Option<&LocalNote>) -> Vec<u8> {
     let mut out = vec![0; NOTE_AT];
-    (out[0], out[NOTE_FLAG_AT]) = (FORMAT, Note::flag(note));
+    (out[0], out[NOTE_FLAG_AT]) = (FORMAT, LocalNote::flag(note));
     if let Some(note) = note {
         note.encode_into(&mut out);
     }
@@ -189,7 +196,7 @@ fn seal(row: &[u8], mut out: Vec<u8>) -> Bytes {
     out.into()
 }
 
-/// Over what is in a record, with the name of its row as the seed.
+/// Computes the checksum of a record's content, seeded with its row key.
 fn quick_checksum(row: &[u8], content: &[u8]) -> [u8; 16] {
     xxh3_128_with_seed(content, xxh3_64(row)).to_be_bytes()
 }

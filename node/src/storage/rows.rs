@@ -1,20 +1,20 @@
-//! How rows are named.
+//! The encoding of row keys.
 //!
 //! ```text
-//! data    partition u16 | token u64 | bucket 16 bytes | key            big endian: a partition is a range
-//! hints   target u32 | the data row it is for                           a target is a range
-//! meta    words
+//! data    partition u16 | token u64 | bucket 16 bytes | key    big-endian: a partition is a range
+//! hints   target u32 | data row key                            a target's hints are a range
+//! meta    ASCII names
 //! ```
 
-use atoll_antientropy::{Actor, Floor};
+use atoll_antientropy::{Actor, GcWatermark};
 use atoll_ring::{Epoch, NodeId, Partition, Token};
 use atoll_wire::{BucketId, Shard};
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-/// Bytes of a data row's name before the key.
+/// The offset of the user's key in a data row key.
 const KEY_AT: usize = 2 + 8 + 16;
 
-/// The row of a key.
+/// Returns the data row key for a key.
 pub fn data(partition: Partition, token: Token, bucket: BucketId, key: &[u8]) -> Bytes {
     let mut row = BytesMut::with_capacity(KEY_AT + key.len());
     row.put_u16(partition.0);
@@ -24,13 +24,13 @@ pub fn data(partition: Partition, token: Token, bucket: BucketId, key: &[u8]) ->
     row.freeze()
 }
 
-/// The key in the name of a data row, and its bucket.
+/// Returns the bucket and key in a data row key.
 pub fn bucket_and_key(row: &Bytes) -> Option<(BucketId, Bytes)> {
     let bucket = row.get(10..KEY_AT)?.try_into().ok()?;
     Some((BucketId(bucket), row.slice(KEY_AT..)))
 }
 
-/// The row of a hint.
+/// Returns the row key of a hint.
 pub fn hint(target: NodeId, data_row: &[u8]) -> Bytes {
     let mut row = BytesMut::with_capacity(4 + data_row.len());
     row.put_u32(target.0);
@@ -38,97 +38,98 @@ pub fn hint(target: NodeId, data_row: &[u8]) -> Bytes {
     row.freeze()
 }
 
-/// What all hints for a target begin with.
+/// Returns the common prefix of all hints for a target.
 pub fn hints_for(target: NodeId) -> [u8; 4] {
     target.0.to_be_bytes()
 }
 
-/// The owner a hint is for.
+/// Returns the owner that a hint is for.
 pub fn target_of_hint(row: &[u8]) -> Option<NodeId> {
     Some(NodeId(u32::from_be_bytes(*row.first_chunk()?)))
 }
 
-/// The data row a hint is for.
+/// Returns the data row key that a hint is for.
 pub fn data_of_hint(row: &Bytes) -> Bytes {
     row.slice(4..)
 }
 
-/// The partition of the key that a hint is for.
+/// Returns the partition of the key that a hint is for.
 pub fn partition_of_hint(row: &[u8]) -> Option<Partition> {
     partition_of_data(row.get(4..)?)
 }
 
-/// Where the end of a lease is kept.
-pub fn lease(actor: Actor, partition: Partition) -> Bytes {
-    let mut row = BytesMut::from(LEASE);
+/// Returns the row that stores the end of a counter reservation.
+pub fn reservation(actor: Actor, partition: Partition) -> Bytes {
+    let mut row = BytesMut::from(RESERVATION);
     row.put_u32(actor.node);
     row.put_u32(actor.incarnation);
     row.put_u16(partition.0);
     row.freeze()
 }
 
-/// What the names of all leases of an actor begin with.
-pub fn leases_of(actor: Actor) -> Bytes {
-    lease(actor, Partition(0)).slice(..14)
+/// Returns the common prefix of an actor's counter reservations.
+pub fn reservations_prefix(actor: Actor) -> Bytes {
+    reservation(actor, Partition(0)).slice(..14)
 }
 
-/// The partition in the name of a lease.
-pub fn partition_of_lease(row: &[u8]) -> Option<Partition> {
+/// Returns the partition in a reservation row key.
+pub fn partition_of_reservation(row: &[u8]) -> Option<Partition> {
     Some(Partition(u16::from_be_bytes(row.get(14..16)?.try_into().ok()?)))
 }
 
-/// Where it is kept with which owners a partition must still be compared.
-pub fn doubt(partition: Partition) -> Bytes {
-    let mut row = BytesMut::from(DOUBT);
+/// Returns the row that lists the owners with which an unverified partition must still be compared.
+pub fn unverified(partition: Partition) -> Bytes {
+    let mut row = BytesMut::from(UNVERIFIED);
     row.put_u16(partition.0);
     row.freeze()
 }
 
-/// The partition in the name of such a row; none for [`DOUBT_WHY`].
-pub fn partition_of_doubt(row: &[u8]) -> Option<Partition> {
-    let number = row.strip_prefix(DOUBT)?.try_into().ok()?;
+/// Returns the partition in an [`unverified`] row key, or `None` for [`UNVERIFIED_REASON`].
+pub fn partition_of_unverified(row: &[u8]) -> Option<Partition> {
+    let number = row.strip_prefix(UNVERIFIED)?.try_into().ok()?;
     Some(Partition(u16::from_be_bytes(number)))
 }
 
-/// Where it is kept who has not said yet what it has of a partition's strong keys.
-pub fn unheard(partition: Partition) -> Bytes {
-    let mut row = BytesMut::from(UNHEARD);
+/// Returns the row that lists the owners that have not confirmed a partition's strong keys.
+pub fn unconfirmed(partition: Partition) -> Bytes {
+    let mut row = BytesMut::from(UNCONFIRMED);
     row.put_u16(partition.0);
     row.freeze()
 }
 
-/// The partition in the name of such a row.
-pub fn partition_of_unheard(row: &[u8]) -> Option<Partition> {
-    let number = row.strip_prefix(UNHEARD)?.try_into().ok()?;
+/// Returns the partition in an [`unconfirmed`] row key.
+pub fn partition_of_unconfirmed(row: &[u8]) -> Option<Partition> {
+    let number = row.strip_prefix(UNCONFIRMED)?.try_into().ok()?;
     Some(Partition(u16::from_be_bytes(number)))
 }
 
-/// Where the floor of a shard is kept.
-pub fn floor(shard: Shard) -> Bytes {
-    let mut row = BytesMut::from(FLOOR);
+/// Returns the row that stores a shard's GC watermark.
+pub fn watermark(shard: Shard) -> Bytes {
+    let mut row = BytesMut::from(WATERMARK);
     row.put_u16(shard.partition.0);
     row.put_u8(shard.copies);
     row.freeze()
 }
 
-/// What such a row says; none if it is damaged.
-pub fn read_floor(row: &[u8], sealed: &Bytes) -> Option<(Shard, Floor)> {
-    let &[high, low, copies] = row.strip_prefix(FLOOR)? else { return None };
-    let floor = Floor::decode(&super::meta::open(row, sealed).ok()?).ok()?;
-    Some((Shard { partition: Partition(u16::from_be_bytes([high, low])), copies }, floor))
+/// Decodes a watermark row. Returns `None` if it is corrupt.
+pub fn read_watermark(row: &[u8], sealed: &Bytes) -> Option<(Shard, GcWatermark)> {
+    let &[high, low, copies] = row.strip_prefix(WATERMARK)? else { return None };
+    let decoded = GcWatermark::decode(&super::meta::open(row, sealed).ok()?).ok()?;
+    Some((Shard { partition: Partition(u16::from_be_bytes([high, low])), copies }, decoded))
 }
 
-/// The partition in the name of a data row.
+/// Returns the partition in a data row key.
 pub fn partition_of_data(row: &[u8]) -> Option<Partition> {
     Some(Partition(u16::from_be_bytes(*row.first_chunk()?)))
 }
 
-/// The token in the name of a data row.
+/// Returns the token in a data row key.
 pub fn token_of_data(row: &[u8]) -> Option<Token> {
     Some(Token(u64::from_be_bytes(row.get(2..10)?.try_into().ok()?)))
 }
 
-/// A name before those of all data rows with this token or a higher one, and behind all others of the partition.
+/// Returns a scan cursor that sorts before the partition's rows with this or a higher token, and
+/// after all its other rows.
 pub fn data_begin(partition: Partition, token: u64) -> Bytes {
     let mut row = BytesMut::with_capacity(10);
     row.put_u16(partition.0);
@@ -136,33 +137,33 @@ pub fn data_begin(partition: Partition, token: u64) -> Bytes {
     row.freeze()
 }
 
-/// Where it is kept what this node remembers of another.
+/// Returns the row that stores this node's record of a peer.
 pub fn peer(node: NodeId) -> Bytes {
     let mut row = BytesMut::from(PEER);
     row.put_u32(node.0);
     row.freeze()
 }
 
-/// The node in the name of such a row.
+/// Returns the node in a [`peer`] row key.
 pub fn node_of_peer(row: &[u8]) -> Option<NodeId> {
     Some(NodeId(u32::from_be_bytes(row.strip_prefix(PEER)?.try_into().ok()?)))
 }
 
-/// Where the entry that led to an epoch is kept.
-pub fn passed(epoch: Epoch) -> Bytes {
-    let mut row = BytesMut::from(PASSED);
+/// Returns the row that stores the membership entry of an epoch.
+pub fn history_entry(epoch: Epoch) -> Bytes {
+    let mut row = BytesMut::from(HISTORY);
     row.put_u64(epoch.0);
     row.freeze()
 }
 
-/// Where the definition of a bucket is kept.
+/// Returns the row that stores a bucket's definition.
 pub fn bucket(id: BucketId) -> Bytes {
     let mut row = BytesMut::from(BUCKET);
     row.put_slice(&id.0);
     row.freeze()
 }
 
-/// Where it is kept that a bucket was dropped, once its definition is gone.
+/// Returns the row that records a dropped bucket after its definition is removed.
 pub fn retired(id: BucketId) -> Bytes {
     [RETIRED, &id.0].concat().into()
 }
@@ -172,7 +173,7 @@ pub fn range(id: u64) -> Bytes {
     [RANGE, &id.to_be_bytes()].concat().into()
 }
 
-/// Returns the ID in the name of such a row.
+/// Returns the ID in a [`range`] row key.
 pub fn id_of_range(row: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(row.strip_prefix(RANGE)?.try_into().ok()?))
 }
@@ -182,71 +183,73 @@ pub fn quarantined(data_row: &[u8]) -> Bytes {
     [QUARANTINED, data_row].concat().into()
 }
 
-/// Whether a row of the node's own is true of any life of it, and so belongs into a backup: buckets and who may use them, the ring, floors, what is
-/// doubted. Which dots it has given out, how it has voted and what it remembers of others is true of one life
-/// only, and a restored node begins another.
-pub fn is_of_any_life(row: &[u8]) -> bool {
-    [BUCKET, RETIRED, PASSED, DOUBT, FLOOR, RANGE, QUARANTINED]
+/// Returns true if a metadata row is valid for any incarnation and therefore belongs in a backup:
+/// buckets, grants, the ring, GC watermarks and unverified data. Assigned dots, votes and records
+/// of peers apply to one incarnation only, and a restored node starts a new one.
+pub fn belongs_in_backup(row: &[u8]) -> bool {
+    [BUCKET, RETIRED, HISTORY, UNVERIFIED, WATERMARK, RANGE, QUARANTINED]
         .iter()
         .any(|begin| row.starts_with(begin))
-        || [VIEW, ACCESS, REVISION_FLOOR].contains(&row)
+        || [VIEW, ACCESS, MIN_REVISION].contains(&row)
 }
 
 /// The prefix of the rows that record quarantined ranges.
 pub const RANGE: &[u8] = b"range/";
 /// The prefix of the rows that record quarantined keys.
 pub const QUARANTINED: &[u8] = b"quarantined/";
-/// The prefix of the rows that hold unprocessed damage reports.
+/// The prefix of the rows that hold unprocessed corruption reports.
 pub const DAMAGE: &[u8] = b"damage/";
-/// How often damage has been processed; absent means 0.
+/// The number of times that corruption has been processed; absent means 0.
 pub const DAMAGE_COUNT: &[u8] = b"damage-count";
-/// Present if the next start must assume a loss of memory; holds the reason.
+/// Present if the next start must assume data loss; holds the reason.
 pub const METADATA_LOST: &[u8] = b"metadata-lost";
-/// What the names of all floors begin with.
-pub const FLOOR: &[u8] = b"floor/";
-/// What the names of all leases begin with.
-pub const LEASE: &[u8] = b"lease/";
-/// What the names of all rows with definitions begin with.
+/// The prefix of the GC watermark rows.
+pub const WATERMARK: &[u8] = b"floor/";
+/// The prefix of the counter reservation rows.
+pub const RESERVATION: &[u8] = b"lease/";
+/// The prefix of the bucket definition rows.
 pub const BUCKET: &[u8] = b"bucket/";
-/// What the names of all rows about retired buckets begin with.
+/// The prefix of the rows for retired buckets.
 pub const RETIRED: &[u8] = b"retired/";
-/// Who may use the buckets; none = as in a new cluster.
+/// The grants and revocations; absent means the defaults of a new cluster.
 pub const ACCESS: &[u8] = b"access";
-/// What the names of all rows with entries begin with.
-pub const PASSED: &[u8] = b"passed/";
-/// What the names of all rows about other nodes begin with.
+/// The prefix of the membership history rows.
+pub const HISTORY: &[u8] = b"passed/";
+/// The prefix of the rows about peers.
 pub const PEER: &[u8] = b"peer/";
-/// What the names of all rows about doubt begin with.
-pub const DOUBT: &[u8] = b"doubt/";
-/// What the names of all rows about owners that were not heard begin with.
-pub const UNHEARD: &[u8] = b"unheard/";
-/// Why there is doubt, for people. Longer than the name of any partition's row.
-pub const DOUBT_WHY: &[u8] = b"doubt/why";
+/// The prefix of the rows for unverified partitions.
+pub const UNVERIFIED: &[u8] = b"doubt/";
+/// The prefix of the rows that list unconfirmed owners.
+pub const UNCONFIRMED: &[u8] = b"unheard/";
+/// The human-readable reason that partitions are unverified. Its key is longer than that of any
+/// partition's row.
+pub const UNVERIFIED_REASON: &[u8] = b"doubt/why";
 /// The number of the last commit.
 pub const SEQUENCE: &[u8] = b"sequence";
-/// The incarnation under which the node makes events; none = 0.
+/// The incarnation under which the node creates events; absent means 0.
 pub const INCARNATION: &[u8] = b"incarnation";
 /// The number, the random ID and the first dot counter of the latest start.
 pub const START: &[u8] = b"start";
-/// Why the node must take a new incarnation before it serves; gone when it has.
+/// The reason that the node needs a new incarnation before it serves. Deleted once it has one.
 pub const LOST: &[u8] = b"lost";
-/// There while the view may be older than one that the node spoke of before it lost memory.
+/// Present while the view may be older than one that the node acknowledged before it lost data.
 pub const OUTDATED: &[u8] = b"view-outdated";
-/// The number under which the node votes on the membership log; none = it has lost its votes and needs another.
+/// The node's voter ID for the membership log; absent if it has lost its votes and needs a new one.
 pub const VOTER: &[u8] = b"voter";
-/// The cluster's revision floor and high-water mark; none = 0.
-pub const REVISION_FLOOR: &[u8] = b"revision-floor";
-/// Whether the revision floor must still be raised for data that this node has lost.
+/// The cluster's minimum revision and high-water mark; absent means 0.
+pub const MIN_REVISION: &[u8] = b"revision-floor";
+/// Indicates whether the minimum revision must still be raised for data that this node has lost.
 pub const STEPS: &[u8] = b"steps";
-/// The round of which, and of all later ones, the node has promised no ballot of a strong key; none = 0.
+/// An exclusive upper bound on the rounds of all ballots that the node has promised; absent means
+/// 0.
 pub const ROUNDS: &[u8] = b"rounds";
-/// The round up to which this node refuses all ballots.
-pub const ROUND_FLOOR: &[u8] = b"round-floor";
-/// How far the scrub has come.
+/// The round up to which this node rejects all ballots.
+pub const MIN_ROUND: &[u8] = b"round-floor";
+/// The position of the scrub.
 pub const SCRUB: &[u8] = b"scrub";
-/// How often the node started without having been stopped.
+/// The number of starts that did not follow a clean stop.
 pub const UNCLEAN_STARTS: &[u8] = b"unclean-starts";
-/// Present if the last stop was in order.
+/// Present if the last stop was clean.
 pub const CLEAN: &[u8] = b"clean";
-/// The view, postcard.
+/// The current view, encoded with postcard.
 pub const VIEW: &[u8] = b"view";

@@ -1,4 +1,4 @@
-//! What the row of digests says of a record: enough to compare replicas without reading values.
+//! The digest row of a record, which allows replicas to be compared without reading values.
 //!
 //! ```text
 //!  0                       16         17
@@ -8,39 +8,39 @@
 //!  +-----------------------+----------+---------------------------+
 //! ```
 //!
-//! It lies in [`Space::Digests`] under the name of the record and is written in the same batch, so no crash comes between
-//! them. It has no checksum of its own: a damaged one makes a key look different that is not, and whoever looks at the key
-//! then writes it anew.
+//! It is stored in [`Keyspace::Digests`] under the record's row key and written in the same batch,
+//! so a crash cannot separate them. It has no checksum of its own: a corrupt digest makes an equal
+//! key appear different, and the resulting comparison rewrites it.
 
-use atoll_antientropy::{Digest, Lifetime, State};
+use atoll_antientropy::{CrdtState, Digest, Lifetime};
 use bytes::Bytes;
 
-use super::{Space, Write};
+use super::{Keyspace, RowWrite};
 
-/// What is said of one record.
+/// The digest and lifetime of one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Summary {
-    /// Equal for equal states.
+pub struct RecordSummary {
+    /// The digest of the state. Equal states have equal digests.
     pub digest: Digest,
-    /// What becomes of it if no client changes it.
+    /// The record's lifetime if no client changes it.
     pub lifetime: Lifetime,
 }
 
-impl Summary {
-    /// Of a state.
-    pub fn of(state: &State) -> Summary {
-        Summary { digest: state.digest(), lifetime: state.lifetime() }
+impl RecordSummary {
+    /// Computes the summary of a state.
+    pub fn from_state(state: &CrdtState) -> RecordSummary {
+        RecordSummary { digest: state.digest(), lifetime: state.lifetime() }
     }
 
-    /// The same for whoever has its canonical bytes.
-    pub fn with(state: &State, bytes: &[u8]) -> Summary {
-        Summary { digest: state.digest_with(bytes), lifetime: state.lifetime() }
+    /// Computes the summary of a state whose canonical encoding is already available.
+    pub fn from_encoded(state: &CrdtState, bytes: &[u8]) -> RecordSummary {
+        RecordSummary { digest: state.digest_with(bytes), lifetime: state.lifetime() }
     }
 
-    /// As it stands in a row. A row of another shape is damaged and reads as if its digest were nothing: different from
+    /// Decodes a digest row. A malformed row yields an all-zero digest, which differs from that of
     /// every state.
-    pub fn read(value: &[u8]) -> Summary {
-        let damaged = Summary { digest: Digest([0; 16]), lifetime: Lifetime::Alive };
+    pub fn read(value: &[u8]) -> RecordSummary {
+        let damaged = RecordSummary { digest: Digest([0; 16]), lifetime: Lifetime::Alive };
         let Some((digest, rest)) = value.split_first_chunk() else { return damaged };
         let lifetime = match rest {
             [0] => Lifetime::Alive,
@@ -51,11 +51,11 @@ impl Summary {
             }
             _ => return damaged,
         };
-        Summary { digest: Digest(*digest), lifetime }
+        RecordSummary { digest: Digest(*digest), lifetime }
     }
 
-    /// The write that belongs into the batch of the record.
-    pub fn write(&self, row: &Bytes) -> Write {
+    /// Returns the write of the digest row, which must be in the same batch as the record.
+    pub fn write(&self, row: &Bytes) -> RowWrite {
         let mut value = Vec::with_capacity(25);
         value.extend_from_slice(&self.digest.0);
         match self.lifetime {
@@ -64,6 +64,6 @@ impl Summary {
             Lifetime::PermanentTombstone => value.push(2),
             Lifetime::Expires(end) => value.extend([3].into_iter().chain(end.to_be_bytes())),
         }
-        Write { space: Space::Digests, row: row.clone(), value: Some(value.into()) }
+        RowWrite { space: Keyspace::Digests, row: row.clone(), value: Some(value.into()) }
     }
 }

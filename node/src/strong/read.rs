@@ -1,122 +1,135 @@
-//! A read of a strong key: what a majority of the owners has.
+//! Linearizable reads of strong keys from a majority of the owners.
 //!
-//! Usually they have the same, and say so by its hash: then neither a value is read nor does one travel. If not, a change is under way, and the newest record is
-//! brought to a majority before anybody is told of it. If that is refused, because more was promised since, the home ends what was begun.
+//! Usually the owners store the same record and confirm this by its hash, so they neither read nor
+//! transfer a value. Otherwise a change is in progress, and the newest record is written back to a
+//! majority before it is returned. If the owners reject the write-back because they have promised a
+//! higher ballot, the proposer completes the unfinished round.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use atoll_paxos::{Ballot, Reading, Stamped as _, Step};
+use atoll_paxos::{Ballot, PaxosRead, ReadStep, Stamped as _};
 use atoll_ring::NodeId;
-use atoll_transport::Boxed;
+use atoll_transport::BoxFuture;
 use atoll_wire::{
-    Ack, Agreement, Deed, ErrorCode, Failure, Fetch, Found, Get, Lane, Outcome, Replicate, Request,
+    AckLevel, Channel, ConsensusResult, ErrorCode, Failure, FetchRequest, GetRequest, ReadResponse,
+    ReplicaOutcome, ReplicateRequest, Request, TraceEvent,
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 use super::{
-    Reports, Strong, check_levels,
-    home::{self, Vote},
+    ReplicaReports, StrongCoordinator, check_levels,
+    proposer::{self, OwnerVote},
     transact,
 };
 use crate::{
     cluster::restart_fence::FenceMark,
     mutation::{self, Mutation},
     replica::{
-        place::Place,
-        strong::{Kept, owner},
+        route::KeyRoute,
+        strong::{StrongState, owner},
     },
-    request::{Due, SILENCE_SHARE},
+    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext},
 };
 
-/// How often a node reads by itself before it lets the home end what was begun.
-const TRIES_MAX: u32 = 2;
+/// The number of read attempts after which the proposer is made to complete the unfinished round.
+const MAX_PLAIN_READ_ATTEMPTS: u32 = 2;
 
-/// The pause before another attempt.
-const PAUSE: Duration = Duration::from_millis(2);
+/// The base delay before another attempt.
+const RETRY_BACKOFF: Duration = Duration::from_millis(2);
 
 /// Reads a strong key.
-pub(crate) async fn get(strong: &Arc<Strong>, get: Get, due: Due) -> Result<Found, Failure> {
+pub(crate) async fn get(
+    strong: &Arc<StrongCoordinator>,
+    get: GetRequest,
+    ctx: RequestContext,
+) -> Result<ReadResponse, Failure> {
     check_levels(&get.quorum)?;
-    let (began, mut round_trips) = (strong.clock.now(), 0);
+    let (started_at, mut round_trips) = (strong.clock.now(), 0);
     loop {
-        let (read, record) = newest(strong, get.key.clone(), due, began).await?;
+        let (read, record) = read_newest(strong, get.key.clone(), ctx, started_at).await?;
         round_trips += read.round_trips;
-        let glance = record.glance();
-        let (record, before) = match glance.is_held {
-            false => (record, glance.before),
-            true => match transact::see_through(strong, &read.place, record, due).await? {
+        let header = record.header();
+        let (record, before) = match header.is_held {
+            false => (record, header.before),
+            true => match transact::read_through_intent(strong, &read.route, record, ctx).await? {
                 Some(record) => {
-                    let before = record.glance().before;
+                    let before = record.header().before;
                     (record, before)
                 }
                 None => continue,
             },
         };
         strong.request_stats.count_read();
-        return Ok(read.found(&record, before, round_trips));
+        return Ok(read.into_found(&record, before, round_trips));
     }
 }
 
-/// What the owners of a strong key have agreed on, whether a transaction holds it or not.
-pub(super) async fn agreed(strong: &Arc<Strong>, key: Bytes, due: Due) -> Result<Kept, Failure> {
-    let scope = strong.cluster.scope_of(due.bucket, &key);
-    let (_, record) = scope.around(newest(strong, key, due, strong.clock.now())).await?;
+/// Returns the record that the owners of a strong key have agreed on, even if a transaction has
+/// locked it.
+pub(super) async fn agreed_record(
+    strong: &Arc<StrongCoordinator>,
+    key: Bytes,
+    ctx: RequestContext,
+) -> Result<StrongState, Failure> {
+    let scope = strong.cluster.scope_of(ctx.bucket, &key);
+    let (_, record) = scope.wrap(read_newest(strong, key, ctx, strong.clock.now())).await?;
     Ok(record)
 }
 
-/// Reads until a majority has the same.
-async fn newest(
-    strong: &Arc<Strong>,
+/// Retries the read until a majority stores the same record.
+async fn read_newest(
+    strong: &Arc<StrongCoordinator>,
     key: Bytes,
-    due: Due,
-    began: Instant,
-) -> Result<(Read<'_>, Kept), Failure> {
+    ctx: RequestContext,
+    started_at: Instant,
+) -> Result<(MajorityRead<'_>, StrongState), Failure> {
     let mut round_trips = 0;
-    for tries in 1.. {
-        let place = Place::of(&strong.replica, due.bucket, key.clone())?;
-        let mut read = Read::start(strong, place, due, began);
+    for attempt in 1.. {
+        let route = KeyRoute::new(&strong.replica, ctx.bucket, key.clone())?;
+        let mut read = MajorityRead::start(strong, route, ctx, started_at);
         let record = read.run().await?;
         round_trips += read.round_trips;
         if let Some(record) = record {
             read.round_trips = round_trips;
-            if read.has_met_copy {
+            if read.saw_copy {
                 // A new ballot replaces the copy, so that later reads need one round trip again.
-                home::settle(strong, due.bucket, key, Ballot::NONE);
+                proposer::complete_unfinished_round(strong, ctx.bucket, key, Ballot::NONE);
             }
             return Ok((read, record));
         }
-        if tries >= TRIES_MAX {
-            end_what_was_begun(strong, &read.place, due).await;
+        if attempt >= MAX_PLAIN_READ_ATTEMPTS {
+            force_new_round(strong, &read.route, ctx).await;
         }
-        let pause = PAUSE * (1 << tries.min(6));
-        if strong.clock.now() + pause >= due.deadline {
+        let backoff = RETRY_BACKOFF * (1 << attempt.min(6));
+        if strong.clock.now() + backoff >= ctx.deadline {
             break;
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(backoff).await;
     }
-    let detail =
-        "the key was changed again and again, or what was begun with it could not be ended";
+    let detail = "read timed out: the key kept changing, or an unfinished write to it could not be \
+             completed";
     Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
 }
 
-/// Lets an owner go on from the newest record: nobody accepts it as it is any more.
-async fn end_what_was_begun(strong: &Arc<Strong>, place: &Place, due: Due) {
-    if home::fitness(&strong.replica, place).is_ok() {
-        drop(home::decide(strong, place, None, due).await);
+/// Makes an owner run a new round based on the newest record, which the owners no longer accept
+/// under its current ballot.
+async fn force_new_round(strong: &Arc<StrongCoordinator>, route: &KeyRoute, ctx: RequestContext) {
+    if proposer::check_can_propose(&strong.replica, route).is_ok() {
+        drop(proposer::decide(strong, route, None, ctx).await);
         return;
     }
-    // one that owns the key reads it, and then comes here
-    let owners = place
-        .owners(place.bucket_n())
+    // Forward the read to an owner, which will reach this function and can propose.
+    let owners = route
+        .owners(route.bucket_n())
         .all()
         .into_iter()
         .filter(|owner| *owner != strong.cluster.id);
     let up = owners.filter(|owner| !strong.cluster.failure_detector.is_down(*owner));
     if let Some(owner) = up.min_by_key(|owner| strong.cluster.failure_detector.rank(*owner)) {
-        let get = Get {
-            key: place.key.clone(),
+        let get = GetRequest {
+            key: route.key.clone(),
             session: None,
             quorum: Default::default(),
             repair: Default::default(),
@@ -124,242 +137,268 @@ async fn end_what_was_begun(strong: &Arc<Strong>, place: &Place, due: Due) {
         };
         let call = strong.cluster.transport.call(
             owner,
-            Lane::Request,
-            place.envelope(&strong.cluster, due),
+            Channel::Request,
+            route.envelope(&strong.cluster, ctx),
             Request::Get(get),
         );
-        drop(tokio::time::timeout_at(due.deadline, call).await);
+        drop(tokio::time::timeout_at(ctx.deadline, call).await);
     }
 }
 
-/// One attempt.
-struct Read<'a> {
-    strong: &'a Arc<Strong>,
-    place: Place,
-    due: Due,
-    reports: Reports,
-    reading: Reading<Kept>,
-    own: Option<Kept>,
-    steps: FuturesUnordered<Boxed<(NodeId, Vote)>>,
-    /// Owners that were not asked yet, the best first.
-    reserve: VecDeque<NodeId>,
+/// One attempt to read from a majority.
+struct MajorityRead<'a> {
+    strong: &'a Arc<StrongCoordinator>,
+    route: KeyRoute,
+    ctx: RequestContext,
+    reports: ReplicaReports,
+    tally: PaxosRead<StrongState>,
+    local: Option<StrongState>,
+    responses: FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
+    /// Owners that have not been queried yet, best first.
+    remaining_owners: VecDeque<NodeId>,
     round_trips: u8,
     fence: FenceMark,
-    /// An owner held the record only as a copy.
-    has_met_copy: bool,
+    /// True if an owner stored the record only as a recovery copy.
+    saw_copy: bool,
 }
 
-impl<'a> Read<'a> {
-    /// Asks as many owners as are needed.
-    fn start(strong: &'a Arc<Strong>, place: Place, due: Due, began: Instant) -> Self {
-        let owners = place.owners(place.bucket_n());
+impl<'a> MajorityRead<'a> {
+    /// Starts the read by querying as many owners as are needed.
+    fn start(
+        strong: &'a Arc<StrongCoordinator>,
+        route: KeyRoute,
+        ctx: RequestContext,
+        started_at: Instant,
+    ) -> Self {
+        let owners = route.owners(route.bucket_n());
         let mut order = owners.all();
         let rank = |owner: &NodeId| strong.cluster.failure_detector.rank(*owner);
         order.sort_by_key(|owner| (*owner != strong.cluster.id, rank(owner)));
-        let enough = match owners.sets().len() {
+        let needed = match owners.sets().len() {
             1 => order.len() / 2 + 1,
             _ => order.len(),
         };
-        let mut read = Read {
+        let mut read = MajorityRead {
             strong,
-            due,
-            reports: Reports::of(&place, began),
-            reading: Reading::among(owners, Kept::nothing()),
-            own: None,
-            steps: FuturesUnordered::new(),
-            reserve: order.into(),
+            ctx,
+            reports: ReplicaReports::new(&route, started_at),
+            tally: PaxosRead::new(owners, StrongState::empty()),
+            local: None,
+            responses: FuturesUnordered::new(),
+            remaining_owners: order.into(),
             round_trips: 1,
             fence: strong.cluster.restart_fence.mark(),
-            has_met_copy: false,
-            place,
+            saw_copy: false,
+            route,
         };
-        for _ in 0..enough {
-            read.ask_next();
+        for _ in 0..needed {
+            read.query_next();
         }
         read
     }
 
-    /// Puts the question to one owner more. Whether there was one.
-    fn ask_next(&mut self) -> bool {
-        let Some(owner) = self.reserve.pop_front() else { return false };
-        self.reports.note(owner, Outcome::Pending, self.strong.clock.now());
-        let step =
-            if owner == self.strong.cluster.id { self.ask_ourselves() } else { self.fetch(owner) };
-        self.steps.push(step);
+    /// Queries one more owner. Returns false if none is left.
+    fn query_next(&mut self) -> bool {
+        let Some(owner) = self.remaining_owners.pop_front() else { return false };
+        self.reports.update(owner, ReplicaOutcome::Pending, self.strong.clock.now());
+        let response =
+            if owner == self.strong.cluster.id { self.query_local() } else { self.fetch(owner) };
+        self.responses.push(response);
         true
     }
 
-    /// The own copy counts when it is on the disk.
-    fn ask_ourselves(&mut self) -> Boxed<(NodeId, Vote)> {
-        let (strong, row, me) = (self.strong, &self.place.row, self.strong.cluster.id);
-        let own = owner::vote(&strong.replica, row).ok().map(|(_, own)| own);
-        let holds = if own.as_ref().is_some_and(|own| own.is_copy()) {
-            Vote::Copied
+    /// Reads the local record. Its vote counts once it is synced to disk.
+    fn query_local(&mut self) -> BoxFuture<(NodeId, OwnerVote)> {
+        let (strong, row, me) = (self.strong, &self.route.row, self.strong.cluster.id);
+        let local = owner::load_for_voting(&strong.replica, row).ok().map(|(_, local)| local);
+        let make_vote = if local.as_ref().is_some_and(|local| local.is_copy()) {
+            OwnerVote::Copied
         } else {
-            Vote::Promised
+            OwnerVote::Promised
         };
-        let own = own.map(|own| own.record().clone());
-        strong.traces.note(self.due, Deed::OwnCopyRead);
-        self.own.clone_from(&own);
-        let settled = strong.replica.disk.settled();
-        let is_damaged = own.is_none() && strong.replica.quarantine.covers(row);
+        let local = local.map(|local| local.record().clone());
+        strong.traces.record(self.ctx, TraceEvent::LocalRead);
+        self.local.clone_from(&local);
+        let synced = strong.replica.disk.synced();
+        let is_damaged = local.is_none() && strong.replica.quarantine.covers(row);
         Box::pin(async move {
-            let vote = match (own, settled.done().await) {
-                (Some(own), Ok(())) => holds(Some(own)),
-                (None, _) if is_damaged => Vote::Refused(Outcome::Corrupt),
-                (Some(_) | None, _) => Vote::Refused(Outcome::InDoubt),
+            let vote = match (local, synced.done().await) {
+                (Some(local), Ok(())) => make_vote(Some(local)),
+                (None, _) if is_damaged => OwnerVote::Refused(ReplicaOutcome::Corrupt),
+                (Some(_) | None, _) => OwnerVote::Refused(ReplicaOutcome::Unverified),
             };
             (me, vote)
         })
     }
 
-    fn fetch(&self, owner: NodeId) -> Boxed<(NodeId, Vote)> {
-        let held = self.own.as_ref().map(|own| own.0.digest().0);
-        let fetch = Fetch {
-            key: self.place.key.clone(),
+    fn fetch(&self, owner: NodeId) -> BoxFuture<(NodeId, OwnerVote)> {
+        let local_digest = self.local.as_ref().map(|local| local.0.digest().0);
+        let fetch = FetchRequest {
+            key: self.route.key.clone(),
             durable: true,
             hints: false,
             bytes_max: 0,
-            held,
+            known_digest: local_digest,
             ballot: None,
         };
-        self.strong.traces.note_with(self.due, Deed::Sent, owner);
-        home::ask(self.strong, owner, &self.place, Request::Fetch(fetch), self.due)
+        self.strong.traces.record_with_peer(self.ctx, TraceEvent::Sent, owner);
+        proposer::request_vote(self.strong, owner, &self.route, Request::Fetch(fetch), self.ctx)
     }
 
-    /// The record that a majority has; none if it has to be read again.
-    async fn run(&mut self) -> Result<Option<Kept>, Failure> {
-        let left = self.due.deadline.saturating_duration_since(self.strong.clock.now());
-        let slow = self.strong.hedge.begin().unwrap_or(left / SILENCE_SHARE);
-        let mut ask_more_at = self.strong.clock.now() + slow.min(left / SILENCE_SHARE);
+    /// Returns the record that a majority stores, or `None` if the read must be retried.
+    async fn run(&mut self) -> Result<Option<StrongState>, Failure> {
+        let remaining = self.ctx.deadline.saturating_duration_since(self.strong.clock.now());
+        let hedge_delay =
+            self.strong.hedge.on_read().unwrap_or(remaining / RESPONSE_TIMEOUT_DIVISOR);
+        let mut hedge_at =
+            self.strong.clock.now() + hedge_delay.min(remaining / RESPONSE_TIMEOUT_DIVISOR);
         loop {
-            if self.steps.is_empty() && !self.ask_next() {
-                return Err(self.not_met(ErrorCode::ReadQuorumNotMet));
+            if self.responses.is_empty() && !self.query_next() {
+                return Err(self.quorum_failure(ErrorCode::ReadQuorumNotMet));
             }
             let next = tokio::select! { biased;
-                Some(answered) = self.steps.next() => answered,
-                () = tokio::time::sleep_until(self.due.deadline) => {
-                    return Err(self.not_met(ErrorCode::DeadlinePassed));
+                Some(answered) = self.responses.next() => answered,
+                () = tokio::time::sleep_until(self.ctx.deadline) => {
+                    return Err(self.quorum_failure(ErrorCode::DeadlinePassed));
                 }
-                () = tokio::time::sleep_until(ask_more_at), if !self.reserve.is_empty() => {
-                    self.strong.traces.note(self.due, Deed::Hedged);
-                    while self.ask_next() {}
-                    ask_more_at = self.due.deadline;
+                () = tokio::time::sleep_until(hedge_at), if !self.remaining_owners.is_empty() => {
+                    self.strong.traces.record(self.ctx, TraceEvent::Hedged);
+                    while self.query_next() {}
+                    hedge_at = self.ctx.deadline;
                     continue;
                 }
             };
             let cluster = &self.strong.cluster;
-            if self.place.is_stale(cluster) || cluster.restart_fence.has_moved(self.fence) {
+            if self.route.is_stale(cluster) || cluster.restart_fence.has_moved(self.fence) {
                 return Ok(None);
             }
-            match self.count(next) {
-                Step::Wait => {}
-                Step::Answer(record) => return Ok(Some(record)),
-                Step::Again => return self.again(),
-                Step::Complete(record) if mutation::is_on(Mutation::ReadUnfinished) => {
+            match self.count_vote(next) {
+                ReadStep::Wait => {}
+                ReadStep::Answer(record) => return Ok(Some(record)),
+                ReadStep::Retry => return self.retry_or_fail(),
+                ReadStep::Complete(record) if mutation::is_on(Mutation::ReadUnfinished) => {
                     return Ok(Some(record));
                 }
-                Step::Complete(record) => self.complete(&record),
+                ReadStep::Complete(record) => self.write_back(&record),
             }
         }
     }
 
-    fn count(&mut self, (owner, vote): (NodeId, Vote)) -> Step<Kept> {
+    fn count_vote(&mut self, (owner, vote): (NodeId, OwnerVote)) -> ReadStep<StrongState> {
         let outcome = match &vote {
-            Vote::Promised(_) | Vote::Copied(_) | Vote::Accepted => Outcome::Current,
-            Vote::Refused(outcome) => *outcome,
-        };
-        self.reports.note(owner, outcome, self.strong.clock.now());
-        match vote {
-            Vote::Promised(Some(record)) => {
-                self.strong.replica.steps.hear(record.stamp().step);
-                self.reading.heard(owner, &record)
+            OwnerVote::Promised(_) | OwnerVote::Copied(_) | OwnerVote::Accepted => {
+                ReplicaOutcome::Current
             }
-            Vote::Promised(None) => match self.own.clone() {
-                Some(own) => self.reading.heard(owner, &own),
-                None => self.reading.refused(owner), // nobody asked that
+            OwnerVote::Refused(outcome) => *outcome,
+        };
+        self.reports.update(owner, outcome, self.strong.clock.now());
+        match vote {
+            OwnerVote::Promised(Some(record)) => {
+                self.strong.replica.paxos.observe_step(record.stamp().step);
+                self.tally.on_record(owner, &record)
+            }
+            OwnerVote::Promised(None) => match self.local.clone() {
+                Some(local) => self.tally.on_record(owner, &local),
+                None => self.tally.refused(owner), // Unexpected: no local digest was sent.
             },
-            Vote::Copied(record) => match record.or_else(|| self.own.clone()) {
+            OwnerVote::Copied(record) => match record.or_else(|| self.local.clone()) {
                 Some(record) => {
-                    self.has_met_copy = true;
-                    self.strong.replica.steps.hear(record.stamp().step);
-                    self.reading.heard_copy(owner, &record)
+                    self.saw_copy = true;
+                    self.strong.replica.paxos.observe_step(record.stamp().step);
+                    self.tally.on_copy(owner, &record)
                 }
-                None => self.reading.refused(owner),
+                None => self.tally.refused(owner),
             },
-            Vote::Accepted => self.reading.accepted(owner),
-            Vote::Refused(_) => {
-                self.ask_next();
-                self.reading.refused(owner)
+            OwnerVote::Accepted => self.tally.accepted(owner),
+            OwnerVote::Refused(_) => {
+                self.query_next();
+                self.tally.refused(owner)
             }
         }
     }
 
-    /// Brings the newest record to all owners that do not have it.
-    fn complete(&mut self, record: &Kept) {
+    /// Writes the newest record back to all owners that do not have it.
+    fn write_back(&mut self, record: &StrongState) {
         self.round_trips += 1;
-        self.reserve.clear();
-        self.steps.clear();
+        self.remaining_owners.clear();
+        self.responses.clear();
         let state = Bytes::from(record.0.encode());
-        for owner in self.place.owners(self.place.bucket_n()).all() {
-            if self.reading.holds(owner) {
+        for owner in self.route.owners(self.route.bucket_n()).all() {
+            if self.tally.holds(owner) {
                 continue;
             }
-            self.reports.note(owner, Outcome::Behind, self.strong.clock.now());
+            self.reports.update(owner, ReplicaOutcome::Behind, self.strong.clock.now());
             if owner == self.strong.cluster.id {
-                self.steps.push(self.accept_ourselves(record));
+                self.responses.push(self.accept_locally(record));
                 continue;
             }
             if self.strong.cluster.failure_detector.is_down(owner) {
-                // waiting for it would use up the time for the next attempt
-                self.steps.push(Box::pin(async move { (owner, Vote::Refused(Outcome::Down)) }));
+                // Waiting for it would use up the time for the next attempt.
+                self.responses.push(Box::pin(async move {
+                    (owner, OwnerVote::Refused(ReplicaOutcome::Down))
+                }));
                 continue;
             }
-            let (key, state) = (self.place.key.clone(), state.clone());
-            let accept = Replicate::durably(key, state);
+            let (key, state) = (self.route.key.clone(), state.clone());
+            let accept = ReplicateRequest::durable(key, state);
             let accept = Request::Replicate(accept);
-            self.steps.push(home::ask(self.strong, owner, &self.place, accept, self.due));
+            self.responses.push(proposer::request_vote(
+                self.strong,
+                owner,
+                &self.route,
+                accept,
+                self.ctx,
+            ));
         }
     }
 
-    fn accept_ourselves(&self, record: &Kept) -> Boxed<(NodeId, Vote)> {
+    fn accept_locally(&self, record: &StrongState) -> BoxFuture<(NodeId, OwnerVote)> {
         let (strong, me) = (self.strong, self.strong.cluster.id);
-        let taken = owner::accept(&strong.replica, &self.place.row, record.clone(), Ack::Durable);
-        let counts = owner::may_vote(&strong.replica, &self.place.row);
+        let accepted =
+            owner::accept(&strong.replica, &self.route.row, record.clone(), AckLevel::Durable);
+        let may_vote = owner::may_vote(&strong.replica, &self.route.row);
         Box::pin(async move {
-            let is_kept = match taken {
-                Ok(owner::Taken::In(on_disk)) => on_disk.done().await.is_ok(),
-                Ok(owner::Taken::Outbid(_)) | Err(_) => false,
+            let is_durable = match accepted {
+                Ok(owner::AcceptOutcome::Accepted(ticket)) => ticket.done().await.is_ok(),
+                Ok(owner::AcceptOutcome::Outbid(_)) | Err(_) => false,
             };
-            let vote =
-                if is_kept && counts { Vote::Accepted } else { Vote::Refused(Outcome::Refused) };
+            let vote = if is_durable && may_vote {
+                OwnerVote::Accepted
+            } else {
+                OwnerVote::Refused(ReplicaOutcome::Refused)
+            };
             (me, vote)
         })
     }
 
-    /// Too many refuse. If that is because of who is missing, reading again is of no use.
-    fn again(&self) -> Result<Option<Kept>, Failure> {
-        let is_refused = |outcome| matches!(outcome, Outcome::Refused | Outcome::Behind);
+    /// Handles an attempt that missed its majority. A retry is pointless if the only cause is
+    /// unavailable owners.
+    fn retry_or_fail(&self) -> Result<Option<StrongState>, Failure> {
+        let is_refused =
+            |outcome| matches!(outcome, ReplicaOutcome::Refused | ReplicaOutcome::Behind);
         match self.reports.lines.iter().any(|line| is_refused(line.outcome)) {
             true => Ok(None),
-            false => Err(self.not_met(ErrorCode::ReadQuorumNotMet)),
+            false => Err(self.quorum_failure(ErrorCode::ReadQuorumNotMet)),
         }
     }
 
-    fn not_met(&self, code: ErrorCode) -> Failure {
+    fn quorum_failure(&self, code: ErrorCode) -> Failure {
         let owners = self.reports.lines.len();
-        let damaged = self.reports.lines.iter().filter(|line| line.outcome == Outcome::Corrupt);
+        let damaged =
+            self.reports.lines.iter().filter(|line| line.outcome == ReplicaOutcome::Corrupt);
         if 2 * damaged.count() > owners {
             let detail = format!(
-                "the key is damaged on a majority of its {owners} replicas. It is repaired if one \
-                 is intact; otherwise `atoll repair run {} --accept-loss` accepts what is left",
-                self.place.partition.0
+                "the key is corrupt on a majority of its {owners} replicas. It will be \
+                     repaired if one replica is intact; otherwise run `atoll repair run {} \
+                     --accept-loss` to accept the data that remains",
+                self.route.partition.0
             );
             return Failure::refused(ErrorCode::Corrupt, detail);
         }
         let detail = format!(
-            "a read of a strong key needs more than half of its {owners} owners, and too few have answered ({})",
-            self.reports.missing()
+            "a read of a strong key needs a majority of its {owners} owners, but too few \
+                 responded ({})",
+            self.reports.describe_failures()
         );
         let detail = match self.strong.replica.lifecycle.recovery.waits_for().is_empty() {
             true => detail,
@@ -368,14 +407,16 @@ impl<'a> Read<'a> {
         Failure::refused(code, detail)
     }
 
-    fn found(self, record: &Kept, before: u64, round_trips: u8) -> Found {
+    fn into_found(self, record: &StrongState, before: u64, round_trips: u8) -> ReadResponse {
         let (ballot, revision) = (record.stamp().ballot, record.revision());
         let before = Some(before);
-        let agreed = Agreement { revision, before, sum: None, ballot, round_trips };
-        let mut receipt = home::receipt(&self.strong.cluster, &self.place, self.reports, agreed);
+        let agreement =
+            ConsensusResult { revision, previous_revision: before, sum: None, ballot, round_trips };
+        let mut receipt =
+            proposer::receipt(&self.strong.cluster, &self.route, self.reports, agreement);
         receipt.durable_needed = 0;
-        Found {
-            context: self.strong.replica.steps.seal(&self.strong.cluster),
+        ReadResponse {
+            context: self.strong.replica.paxos.seal(&self.strong.cluster),
             receipt,
             reading: record.0.read(0).encode().into(),
         }

@@ -1,20 +1,28 @@
-//! Several strong keys changed as one, and what to do about a key that a transaction holds.
+//! Atomic transactions over several strong keys, and the handling of keys that a transaction has
+//! locked.
 //!
-//! The steps and their rules are in [`atoll_paxos`] (`transaction.rs`). Each of them is a change of one key, and goes to that key's home as any other
-//! one does ([`mod@write`]). The asked node coordinates until the anchor has decided; then the anchor's home tells the other keys.
+//! The steps and their rules are defined in [`atoll_paxos`] (`transaction.rs`). Each step changes
+//! one key and is sent to that key's proposer like any other write ([`mod@write`]). The node that
+//! received the request coordinates until the anchor has decided. The anchor's proposer then
+//! notifies the other keys.
 //!
-//! | who meets an intent | does |
-//! |---|---|
-//! | a change | waits. If the transaction takes too long it is aborted, unless it is committed by then |
-//! | a transaction | the same; of two that wait for each other the one that began earlier loses patience first |
-//! | a read | asks the anchor: the new value if the transaction is committed, otherwise the old one |
+//! An operation that encounters an intent proceeds as follows:
+//! - A write waits. If the transaction takes too long, the write aborts it unless it has committed
+//!   by then.
+//! - A transaction does the same. If two transactions wait for each other, the one that started
+//!   earlier times out first and aborts the other.
+//! - A read checks the anchor and returns the new value if the transaction has committed, otherwise
+//!   the old value.
 
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
-use atoll_paxos::{Condition, Intent, Phase, Request as Wish, Standing};
+use atoll_paxos::{
+    ChangeCondition, ChangeRequest as ProposalRequest, Intent, TransactionPhase, TransactionStatus,
+};
 use atoll_ring::QuorumRequest;
 use atoll_wire::{
-    Effect, ErrorCode, Failure, ManyReply, Part, Reply, Stored, StrongWrite, Transact, Write,
+    ErrorCode, Failure, ManyReply, Reply, StrongWrite, TransactRequest, TransactionPart,
+    WriteEffect, WriteRequest, WriteResponse,
     limits::{TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX},
 };
 use bytes::Bytes;
@@ -24,81 +32,88 @@ use futures_util::{
 };
 use tokio::time::timeout_at;
 
-use super::{Strong, home, read, write};
+use super::{StrongCoordinator, proposer, read, write};
 use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
     replica::{
         LocalReplica,
-        place::Place,
-        strong::{Kept, is_strong, owner, steps::Steps},
+        route::KeyRoute,
+        strong::{StrongState, is_strong, owner, steps::PaxosCounters},
     },
-    request::{Due, HOP_LIMIT, failed, trace::Traced},
+    request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
     threads::Scope,
 };
 
-/// How long somebody waits for a transaction before it is aborted.
-const PATIENCE: Duration = Duration::from_millis(200);
+/// The time that an operation waits for a transaction before aborting it.
+const LOCK_WAIT_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The same for an earlier transaction that a later one stands in the way of: as long as one usually takes.
-const PATIENCE_OF_EARLIER: Duration = Duration::from_millis(5);
+/// The wait time of an older transaction that is blocked by a newer one: about the duration of a
+/// typical transaction.
+const OLDER_TRANSACTION_WAIT_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// When an anchor that nobody changes forgets what it has committed.
+/// The delay after which an otherwise idle anchor drops its commit record.
 const FORGET_AFTER: Duration = Duration::from_secs(1);
 
-/// The share of a transaction's time that is kept for the decision: a quarter.
-const DECISION_SHARE: u32 = 4;
+/// A quarter of a transaction's timeout is reserved for the commit decision.
+const DECISION_TIME_DIVISOR: u32 = 4;
 
-/// A transaction, for those who take its steps.
+/// The identity and request context of a transaction, used to execute its steps.
 #[derive(Clone, Copy)]
-struct Transaction {
+struct TransactionHandle {
     id: u128,
     since: u64,
-    due: Due,
+    ctx: RequestContext,
 }
 
-/// Changes several keys, all or none.
-pub(crate) async fn transact(strong: Arc<Strong>, asked: Transact, due: Due) -> Reply {
-    let began = strong.clock.now();
-    match try_transact(&strong, asked, due).await {
+/// Changes several keys atomically.
+pub(crate) async fn transact(
+    strong: Arc<StrongCoordinator>,
+    request: TransactRequest,
+    ctx: RequestContext,
+) -> Reply {
+    let started_at = strong.clock.now();
+    match try_transact(&strong, request, ctx).await {
         Ok(replies) => {
-            strong.request_stats.wrote(strong.clock.now() - began);
-            Reply::Many(ManyReply::of(&replies))
+            strong.request_stats.record_write(strong.clock.now() - started_at);
+            Reply::Many(ManyReply::from_replies(&replies))
         }
         Err(failure) => {
-            strong.request_stats.missed(&failure);
+            strong.request_stats.record_failure(&failure);
             failed(failure)
         }
     }
 }
 
 async fn try_transact(
-    strong: &Arc<Strong>,
-    asked: Transact,
-    due: Due,
+    strong: &Arc<StrongCoordinator>,
+    request: TransactRequest,
+    ctx: RequestContext,
 ) -> Result<Vec<Reply>, Failure> {
-    let parts = asked.read().ok_or_else(|| {
-        let detail = format!(
-            "these bytes are no transaction, or one of more than {TRANSACTION_KEYS_MAX} keys"
-        );
+    let parts = request.decode_parts().ok_or_else(|| {
+        let detail =
+            format!("the transaction is malformed or has more than {TRANSACTION_KEYS_MAX} keys");
         Failure::refused(ErrorCode::Malformed, detail)
     })?;
-    check(&strong.replica, &parts, due)?;
-    let number = due.operation.to_be_bytes();
-    let id = blake3::Hasher::new().update(&number).update(&asked.parts).finalize();
+    validate(&strong.replica, &parts, ctx)?;
+    let operation_id = ctx.operation.to_be_bytes();
+    let id = blake3::Hasher::new().update(&operation_id).update(&request.parts).finalize();
     let id = u128::from_be_bytes(*id.as_bytes().first_chunk().expect("32 bytes"));
-    let (since, tried) = (Steps::of_token(&strong.cluster, asked.context)?, asked.tried);
-    let transaction = Transaction { id, since, due: Due { traced: Traced::No, ..due } };
+    let (since, tried) =
+        (PaxosCounters::step_from_token(&strong.cluster, request.context)?, request.is_retry);
+    let transaction =
+        TransactionHandle { id, since, ctx: RequestContext { traced: TraceHandle::Off, ..ctx } };
 
-    let (anchor, others) = parts.split_first().expect("it was checked");
+    let (anchor, others) =
+        parts.split_first().expect("a validated transaction has at least one key");
     if !others.is_empty() && !mutation::is_on(Mutation::AnchorAtDamagedKey) {
-        let effect = if tried { Effect::Unknown } else { Effect::NotApplied };
-        let checked = check_anchor(strong, &anchor.key, transaction.due).await;
-        checked.map_err(|failure| Failure { effect, ..of_key(&anchor.key, failure) })?;
+        let effect = if tried { WriteEffect::Unknown } else { WriteEffect::NotApplied };
+        let checked = check_anchor(strong, &anchor.key, transaction.ctx).await;
+        checked.map_err(|failure| Failure { effect, ..with_key(&anchor.key, failure) })?;
     }
-    let (placed, failure) = transaction.place(strong, anchor, others).await;
+    let (prepared, failure) = transaction.write_intents(strong, anchor, others).await;
     let keys: Vec<Bytes> = others.iter().map(|part| part.key.clone()).collect();
-    let free = |keys: Vec<Bytes>| {
+    let release_keys = |keys: Vec<Bytes>| {
         let coordinator = strong.clone();
         strong.tasks.spawn_in(Scope::Shared, async move {
             drop(transaction.finish(&coordinator, &keys, false).await)
@@ -107,56 +122,68 @@ async fn try_transact(
     if mutation::is_on(Mutation::FinishEarly) && failure.is_none() {
         drop(transaction.finish(strong, &keys, true).await);
     }
-    let decided = match failure {
+    let decision = match failure {
         None => {
-            let commit = Phase::Commit { others: keys.clone() };
-            let committed = transaction.ask(strong, anchor.clone(), commit).await;
-            committed.map_err(|failure| of_key(&anchor.key, failure))
+            let commit = TransactionPhase::Commit { others: keys.clone() };
+            let committed = transaction.execute(strong, anchor.clone(), commit).await;
+            committed.map_err(|failure| with_key(&anchor.key, failure))
         }
-        Some(_) => transaction.step(strong, anchor.key.clone(), Phase::Cancel).await,
+        Some(_) => transaction.step(strong, anchor.key.clone(), TransactionPhase::Cancel).await,
     };
-    match decided {
-        // also if something has failed: it may have been committed by an earlier attempt, of which this one has heard only now
+    match decision {
+        // This can happen even after a failure: an earlier attempt may have committed, and this
+        // attempt only learns of it now.
         Ok(changed) => {
-            let changed = std::iter::once(Some(changed)).chain(placed);
-            Ok(parts.iter().zip(changed).map(|(part, stored)| outcome(part, stored)).collect())
+            let changed = std::iter::once(Some(changed)).chain(prepared);
+            Ok(parts.iter().zip(changed).map(|(part, stored)| key_reply(part, stored)).collect())
         }
-        Err(end) if is_aborted(&end) => {
-            free(keys);
-            let why = failure.filter(|why| !is_aborted(why) && !is_forgotten(why)).unwrap_or(end);
-            Err(Failure { effect: Effect::NotApplied, ..why })
+        Err(anchor_failure) if is_aborted(&anchor_failure) => {
+            release_keys(keys);
+            let reason = failure
+                .filter(|reason| !is_aborted(reason) && !is_forgotten(reason))
+                .unwrap_or(anchor_failure);
+            Err(Failure { effect: WriteEffect::NotApplied, ..reason })
         }
-        // what the anchor has decided of its own change stays so
-        Err(end) if end.code.is_outcome() => {
-            free(keys);
-            Err(end)
+        // The anchor's decision about its own change is final.
+        Err(anchor_failure) if anchor_failure.code.is_outcome() => {
+            release_keys(keys);
+            Err(anchor_failure)
         }
-        // who was asked for it alone knows without the anchor that nobody has committed it. If the anchor has not said so, whoever meets the intents
-        // asks it: the client may have asked another node for the same meanwhile
-        Err(end) if !tried && (failure.is_some() || end.effect == Effect::NotApplied) => {
-            if is_forgotten(&end) {
-                free(keys);
+        // On the first attempt, the coordinator knows without the anchor that the transaction has
+        // not committed. Unless the anchor has confirmed this, the intents are left for later
+        // operations to resolve through the anchor, because the client may have retried on another
+        // node in the meantime.
+        Err(anchor_failure)
+            if !tried
+                && (failure.is_some() || anchor_failure.effect == WriteEffect::NotApplied) =>
+        {
+            if is_forgotten(&anchor_failure) {
+                release_keys(keys);
             }
             let aborted = || Failure::refused(ErrorCode::TransactionAborted, write::ABORTED);
-            let why = failure.filter(|why| !is_aborted(why) && !is_forgotten(why));
-            Err(Failure { effect: Effect::NotApplied, ..why.unwrap_or_else(aborted) })
+            let reason = failure.filter(|reason| !is_aborted(reason) && !is_forgotten(reason));
+            Err(Failure { effect: WriteEffect::NotApplied, ..reason.unwrap_or_else(aborted) })
         }
-        Err(unsure) => Err(Failure { effect: Effect::Unknown, ..unsure }),
+        Err(indeterminate) => Err(Failure { effect: WriteEffect::Unknown, ..indeterminate }),
     }
 }
 
-/// Fails if the anchor is damaged on a majority of its owners. Such an anchor can neither commit
-/// nor abort, so the transaction's intents would block its other keys. The owners are asked only if
-/// the local record is damaged.
-async fn check_anchor(strong: &Arc<Strong>, key: &Bytes, due: Due) -> Result<(), Failure> {
+/// Fails if the anchor is corrupt on a majority of its owners. Such an anchor can neither commit
+/// nor abort, so the transaction's intents would block its other keys. The owners are queried only
+/// if the local record is corrupt.
+async fn check_anchor(
+    strong: &Arc<StrongCoordinator>,
+    key: &Bytes,
+    ctx: RequestContext,
+) -> Result<(), Failure> {
     let is_damaged_here = async {
-        let place = Place::of(&strong.replica, due.bucket, key.clone())?;
-        let is_owner = place.owners(place.bucket_n()).contains(strong.cluster.id);
-        let is_unusable = is_owner && owner::vote(&strong.replica, &place.row).is_err();
-        Ok::<_, Failure>(is_unusable && strong.replica.quarantine.covers(&place.row))
+        let route = KeyRoute::new(&strong.replica, ctx.bucket, key.clone())?;
+        let is_owner = route.owners(route.bucket_n()).contains(strong.cluster.id);
+        let is_unusable = is_owner && owner::load_for_voting(&strong.replica, &route.row).is_err();
+        Ok::<_, Failure>(is_unusable && strong.replica.quarantine.covers(&route.row))
     };
-    if strong.cluster.scope_of(due.bucket, key).around(is_damaged_here).await? {
-        Box::pin(read::agreed(strong, key.clone(), due)).await?;
+    if strong.cluster.scope_of(ctx.bucket, key).wrap(is_damaged_here).await? {
+        Box::pin(read::agreed_record(strong, key.clone(), ctx)).await?;
     }
     Ok(())
 }
@@ -169,20 +196,29 @@ fn is_forgotten(failure: &Failure) -> bool {
     failure.code == ErrorCode::OutcomeForgotten
 }
 
-/// What a transaction may be.
-fn check(replica: &LocalReplica, parts: &[Part], due: Due) -> Result<(), Failure> {
+/// Validates a transaction before any of its steps run.
+fn validate(
+    replica: &LocalReplica,
+    parts: &[TransactionPart],
+    ctx: RequestContext,
+) -> Result<(), Failure> {
     let refuse = |code, detail: String| Err(Failure::refused(code, detail));
-    if !is_strong(replica, due.bucket) {
-        let detail = "a transaction needs a strong bucket: elsewhere each key is changed by itself";
+    if !is_strong(replica, ctx.bucket) {
+        let detail = "transactions require a strong bucket; in other buckets each key is written \
+                 independently";
         return refuse(ErrorCode::WrongKind, detail.into());
     }
     if parts.is_empty() {
-        return refuse(ErrorCode::BadOperation, "a transaction has a key at least".into());
+        return refuse(
+            ErrorCode::BadOperation,
+            "a transaction must contain at least one key".into(),
+        );
     }
-    let names: usize = parts.iter().map(|part| part.key.len()).sum();
-    if names > TRANSACTION_NAMES_BYTES_MAX {
+    let key_bytes: usize = parts.iter().map(|part| part.key.len()).sum();
+    if key_bytes > TRANSACTION_NAMES_BYTES_MAX {
         let detail = format!(
-            "the keys of a transaction have at most {TRANSACTION_NAMES_BYTES_MAX} bytes together, these {names}"
+            "the keys of a transaction may total at most {TRANSACTION_NAMES_BYTES_MAX} \
+                 bytes, but these total {key_bytes}"
         );
         return refuse(ErrorCode::KeyLength, detail);
     }
@@ -190,60 +226,84 @@ fn check(replica: &LocalReplica, parts: &[Part], due: Due) -> Result<(), Failure
     for part in parts {
         if !keys.insert(&part.key) {
             let detail = format!(
-                "{} stands twice in the transaction; say in one line what shall become of it",
-                name(&part.key)
+                "{} appears twice in the transaction; combine its condition and change into \
+                     one entry",
+                describe_key(&part.key)
             );
             return refuse(ErrorCode::BadOperation, detail);
         }
-        let place = Place::of(replica, due.bucket, part.key.clone())?;
-        write::change(&place, &part.operation).map_err(|failure| of_key(&part.key, failure))?;
+        let route = KeyRoute::new(replica, ctx.bucket, part.key.clone())?;
+        write::decode_change(&route, &part.operation)
+            .map_err(|failure| with_key(&part.key, failure))?;
     }
-    replica.takes_change(false)
+    replica.check_change_allowed(false)
 }
 
-impl Transaction {
-    /// Places the changes of all keys but the anchor. Gives what came of those that were placed, and why one was not.
-    async fn place(
+impl TransactionHandle {
+    /// Writes an intent to every key except the anchor. Returns the results of the intents that
+    /// were written, and the first failure if there is one.
+    async fn write_intents(
         self,
-        strong: &Arc<Strong>,
-        anchor: &Part,
-        parts: &[Part],
-    ) -> (Vec<Option<Stored>>, Option<Failure>) {
+        strong: &Arc<StrongCoordinator>,
+        anchor: &TransactionPart,
+        parts: &[TransactionPart],
+    ) -> (Vec<Option<WriteResponse>>, Option<Failure>) {
         let now = strong.clock.now();
-        let for_decision = self.due.deadline.saturating_duration_since(now) / DECISION_SHARE;
-        let due = Due { deadline: self.due.deadline - for_decision, ..self.due };
-        let place = |(index, part): (usize, &Part)| {
-            let (part, phase) = (part.clone(), Phase::Place { anchor: anchor.key.clone() });
-            let transaction = Transaction { due, ..self };
+        let decision_time =
+            self.ctx.deadline.saturating_duration_since(now) / DECISION_TIME_DIVISOR;
+        let ctx = RequestContext { deadline: self.ctx.deadline - decision_time, ..self.ctx };
+        let write_intent = |(index, part): (usize, &TransactionPart)| {
+            let (part, phase) =
+                (part.clone(), TransactionPhase::Prepare { anchor: anchor.key.clone() });
+            let transaction = TransactionHandle { ctx, ..self };
             async move {
-                let is_held = !mutation::is_on(Mutation::CheckWithoutHold);
-                let (key, is_checked) = (part.key.clone(), part.operation.is_empty());
-                let placed = transaction.ask(strong, part, phase).await;
-                if !is_held && is_checked {
-                    drop(transaction.step(strong, key, Phase::Finish { commit: false }).await);
+                let holds_lock = !mutation::is_on(Mutation::CheckWithoutHold);
+                let (key, is_check_only) = (part.key.clone(), part.operation.is_empty());
+                let result = transaction.execute(strong, part, phase).await;
+                if !holds_lock && is_check_only {
+                    drop(
+                        transaction
+                            .step(strong, key, TransactionPhase::Finish { commit: false })
+                            .await,
+                    );
                 }
-                (index, placed)
+                (index, result)
             }
         };
-        let mut steps: FuturesUnordered<_> = parts.iter().enumerate().map(place).collect();
-        let mut placed = vec![None; parts.len()];
+        let mut steps: FuturesUnordered<_> = parts.iter().enumerate().map(write_intent).collect();
+        let mut results = vec![None; parts.len()];
         while let Some((index, answer)) = steps.next().await {
             match answer {
-                Ok(stored) => placed[index] = Some(stored),
-                Err(failure) => return (placed, Some(of_key(&parts[index].key, failure))),
+                Ok(stored) => results[index] = Some(stored),
+                Err(failure) => return (results, Some(with_key(&parts[index].key, failure))),
             }
         }
-        (placed, None)
+        (results, None)
     }
 
-    /// Takes a step that says nothing of the value.
-    async fn step(self, strong: &Arc<Strong>, key: Bytes, phase: Phase) -> Result<Stored, Failure> {
-        let part = Part { key, condition: Condition::None, token: 0, operation: Bytes::new() };
-        self.ask(strong, part, phase).await
+    /// Executes a step that carries no condition or value.
+    async fn step(
+        self,
+        strong: &Arc<StrongCoordinator>,
+        key: Bytes,
+        phase: TransactionPhase,
+    ) -> Result<WriteResponse, Failure> {
+        let part = TransactionPart {
+            key,
+            condition: ChangeCondition::None,
+            token: 0,
+            operation: Bytes::new(),
+        };
+        self.execute(strong, part, phase).await
     }
 
-    async fn ask(self, strong: &Arc<Strong>, part: Part, phase: Phase) -> Result<Stored, Failure> {
-        let write = Write {
+    async fn execute(
+        self,
+        strong: &Arc<StrongCoordinator>,
+        part: TransactionPart,
+        phase: TransactionPhase,
+    ) -> Result<WriteResponse, Failure> {
+        let write = WriteRequest {
             key: part.key,
             context: Bytes::new(),
             session: None,
@@ -252,220 +312,249 @@ impl Transaction {
             hops: 0,
             user: 0,
             condition: part.condition,
-            tried: false,
+            is_retry: false,
             returning: false,
             operation: part.operation,
         };
-        let scope = strong.cluster.scope_of(self.due.bucket, &write.key);
+        let scope = strong.cluster.scope_of(self.ctx.bucket, &write.key);
         let request = StrongWrite { token: part.token, phase, since: self.since, write };
-        let due = Due { operation: self.id, ..self.due };
-        // a step may meet another transaction, and take a step of that
-        match Box::pin(scope.around(write::write(strong, request, due))).await? {
+        let ctx = RequestContext { operation: self.id, ..self.ctx };
+        // Boxed because of recursion: a step may encounter another transaction and execute one of
+        // its steps.
+        match Box::pin(scope.wrap(write::write(strong, request, ctx))).await? {
             Reply::Written(stored) => Ok(stored),
-            _ => Err(Failure::refused(ErrorCode::Internal, "a step was answered as none is")),
+            _ => {
+                Err(Failure::refused(ErrorCode::Internal, "unexpected reply to a transaction step"))
+            }
         }
     }
 
-    /// Tells keys that it is decided.
+    /// Sends the commit or abort decision to the given keys.
     async fn finish(
         self,
-        strong: &Arc<Strong>,
+        strong: &Arc<StrongCoordinator>,
         keys: &[Bytes],
         commit: bool,
     ) -> Result<(), Failure> {
-        let finish = |key: &Bytes| self.step(strong, key.clone(), Phase::Finish { commit });
-        join_all(keys.iter().map(finish)).await.into_iter().try_for_each(|told| told.map(drop))
+        let finish =
+            |key: &Bytes| self.step(strong, key.clone(), TransactionPhase::Finish { commit });
+        join_all(keys.iter().map(finish)).await.into_iter().try_for_each(|result| result.map(drop))
     }
 
-    /// Tells the other keys that it is committed. When all know, the anchor may forget it.
-    async fn tell(
+    /// Notifies the other keys of the commit. Once all have acknowledged, the anchor may drop its
+    /// commit record.
+    async fn propagate_commit(
         self,
-        strong: &Arc<Strong>,
+        strong: &Arc<StrongCoordinator>,
         row: &Bytes,
         others: &[Bytes],
     ) -> Result<(), Failure> {
         if mutation::is_on(Mutation::ForgetOutcomeEarly) {
-            strong.homes.finished(row, self.id);
+            strong.proposers.mark_finished(row, self.id);
         }
         self.finish(strong, others, true).await?;
-        strong.homes.finished(row, self.id);
+        strong.proposers.mark_finished(row, self.id);
         Ok(())
     }
 }
 
-/// A transaction was committed at a key of which this node is the home: the others are told, whoever has asked.
+/// Notifies the other keys of a transaction that committed at an anchor for which this node is the
+/// proposer, regardless of which node coordinated it.
 ///
 /// The other keys finish at a step above `revision`, the anchor's new revision. Backup verification
 /// relies on this to distinguish a key that has forgotten the transaction from one that lacks it.
-pub(super) fn committed(
-    strong: &Arc<Strong>,
-    place: &Place,
-    wish: &Wish,
+pub(super) fn on_committed(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    proposal: &ProposalRequest,
     revision: u64,
     others: &[Bytes],
 ) {
-    let (place, others) = (place.clone(), others.to_vec());
-    let transaction = Transaction {
-        id: wish.id,
-        since: wish.since.max(revision),
-        due: later(&strong.cluster, &place),
+    let (route, others) = (route.clone(), others.to_vec());
+    let transaction = TransactionHandle {
+        id: proposal.id,
+        since: proposal.since.max(revision),
+        ctx: background_context(&strong.cluster, &route),
     };
-    let home = strong.clone();
-    strong.tasks.spawn_in(place.scope(), async move {
-        // if not all can be told, they ask when they are needed, or are told when the anchor has no room for more
-        if transaction.tell(&home, &place.row, &others).await.is_ok() {
-            // the key's next change forgets it. If there is none soon, that is a change by itself
+    let proposer = strong.clone();
+    strong.tasks.spawn_in(route.scope(), async move {
+        // Keys that cannot be notified now query the anchor when they are next accessed, or are
+        // notified when the anchor's list of commits is full.
+        if transaction.propagate_commit(&proposer, &route.row, &others).await.is_ok() {
+            // The key's next change drops the commit record. If no change arrives soon, run an
+            // empty round to drop it.
             tokio::time::sleep(FORGET_AFTER).await;
-            if home.homes.has_finished(&place.row, transaction.id) {
-                drop(home::decide(&home, &place, None, later(&home.cluster, &place)).await);
+            if proposer.proposers.has_finished(&route.row, transaction.id) {
+                drop(
+                    proposer::decide(
+                        &proposer,
+                        &route,
+                        None,
+                        background_context(&proposer.cluster, &route),
+                    )
+                    .await,
+                );
             }
         }
     });
 }
 
-/// Too many transactions were committed at a key of which others may not know: they are told, so that the key may forget them.
-pub(super) async fn tell_others(
-    strong: &Arc<Strong>,
-    place: &Place,
-    due: Due,
+/// Notifies the other keys of all transactions committed at this anchor, so that it can drop their
+/// commit records. Called when the anchor's list of commits is full.
+pub(super) async fn propagate_commits(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    ctx: RequestContext,
 ) -> Result<(), Failure> {
-    let record = owner::vote(&strong.replica, &place.row)?.1.record().record()?;
-    let tell = |committed: &atoll_paxos::Committed| {
+    let record = owner::load_for_voting(&strong.replica, &route.row)?.1.record().record()?;
+    let propagate = |committed: &atoll_paxos::CommittedTransaction| {
         let (id, others) = (committed.id, committed.others.clone());
-        let transaction =
-            Transaction { id, since: committed.revision(), due: Due { traced: Traced::No, ..due } };
-        async move { transaction.tell(strong, &place.row, &others).await }
+        let transaction = TransactionHandle {
+            id,
+            since: committed.revision(),
+            ctx: RequestContext { traced: TraceHandle::Off, ..ctx },
+        };
+        async move { transaction.propagate_commit(strong, &route.row, &others).await }
     };
-    let told = join_all(record.committed().iter().map(tell)).await;
-    // one is enough for somebody to go on
-    let (told, failed): (Vec<_>, Vec<_>) = told.into_iter().partition(Result::is_ok);
-    match failed.into_iter().next() {
-        Some(Err(failure)) if told.is_empty() => Err(failure),
+    let results = join_all(record.committed().iter().map(propagate)).await;
+    // One success frees enough space for the caller to continue.
+    let (succeeded, failures): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
+    match failures.into_iter().next() {
+        Some(Err(failure)) if succeeded.is_empty() => Err(failure),
         _ => Ok(()),
     }
 }
 
-/// Waits until a transaction holds a key no longer, and if that takes too long, ends it.
-pub(super) async fn wait_for(
-    strong: &Arc<Strong>,
-    place: &Place,
+/// Waits until the transaction `holder` releases a key, and resolves the transaction if that takes
+/// too long.
+pub(super) async fn wait_for_unlock(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
     holder: u128,
-    wish: &Wish,
-    due: Due,
+    proposal: &ProposalRequest,
+    ctx: RequestContext,
 ) -> Result<(), Failure> {
-    let freed = strong.homes.freed(&place.row);
-    let mut freed = pin!(freed.notified());
-    freed.as_mut().enable(); // before the look, or it could be freed in between
-    let record = owner::vote(&strong.replica, &place.row)?.1.record().record()?;
+    let unlocked = strong.proposers.unlock_notification(&route.row);
+    let mut unlocked = pin!(unlocked.notified());
+    // Register before reading the record, or the notification could be missed.
+    unlocked.as_mut().enable();
+    let record = owner::load_for_voting(&strong.replica, &route.row)?.1.record().record()?;
     let Some(intent) = record.intent().filter(|intent| intent.id == holder) else {
         return Ok(());
     };
-    let is_earlier = wish.phase != Phase::Alone && (wish.since, wish.id) < (intent.since, holder);
-    let patience = if is_earlier { PATIENCE_OF_EARLIER } else { PATIENCE };
-    let until = (strong.clock.now() + patience).min(due.deadline);
-    if timeout_at(until, freed).await.is_ok() {
+    let is_earlier = proposal.phase != TransactionPhase::Standalone
+        && (proposal.since, proposal.id) < (intent.since, holder);
+    let wait_timeout = if is_earlier { OLDER_TRANSACTION_WAIT_TIMEOUT } else { LOCK_WAIT_TIMEOUT };
+    let until = (strong.clock.now() + wait_timeout).min(ctx.deadline);
+    if timeout_at(until, unlocked).await.is_ok() {
         return Ok(());
     }
-    if strong.clock.now() >= due.deadline {
-        let detail = "a transaction has held the key all the time";
+    if strong.clock.now() >= ctx.deadline {
+        let detail = "timed out waiting for a transaction to release the key";
         return Err(Failure::refused(ErrorCode::DeadlinePassed, detail));
     }
-    end(strong, place, intent, due).await
+    resolve_intent(strong, route, intent, ctx).await
 }
 
-/// What a reader is told of a key that a transaction holds; none: it has to read again.
-pub(super) async fn see_through(
-    strong: &Arc<Strong>,
-    place: &Place,
-    held: Kept,
-    due: Due,
-) -> Result<Option<Kept>, Failure> {
-    let record = held.record()?;
-    let Some(intent) = record.intent() else { return Ok(Some(held)) };
+/// Returns the record that a reader should see for a key locked by a transaction, or `None` if the
+/// read must be retried.
+pub(super) async fn read_through_intent(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    locked: StrongState,
+    ctx: RequestContext,
+) -> Result<Option<StrongState>, Failure> {
+    let record = locked.record()?;
+    let Some(intent) = record.intent() else { return Ok(Some(locked)) };
     if mutation::is_on(Mutation::ReadPastIntent) {
-        return Ok(Some(held));
+        return Ok(Some(locked));
     }
-    let anchor = read::agreed(strong, intent.anchor.clone(), due).await?.record()?;
-    let standing = anchor.standing(intent.id, intent.since);
-    if standing == Standing::Committed {
-        return Ok(Some(Kept::of(&record.as_intended())));
+    let anchor = read::agreed_record(strong, intent.anchor.clone(), ctx).await?.record()?;
+    let status = anchor.transaction_status(intent.id, intent.since);
+    if status == TransactionStatus::Committed {
+        return Ok(Some(StrongState::from_record(&record.with_intent_applied())));
     }
-    look_after(strong, place, intent.id);
-    if standing == Standing::NotCommitted {
-        return Ok(Some(held));
+    monitor_intent(strong, route, intent.id);
+    if status == TransactionStatus::NotCommitted {
+        return Ok(Some(locked));
     }
-    // before an anchor forgets that it has committed something this key is told
-    let now = read::agreed(strong, place.key.clone(), due).await?.record()?;
-    let is_same = now.intent().is_some_and(|now| now.id == intent.id);
-    Ok(is_same.then_some(held))
+    // An anchor notifies this key before it drops a commit record, so an unchanged intent has not
+    // committed.
+    let current = read::agreed_record(strong, route.key.clone(), ctx).await?.record()?;
+    let is_same = current.intent().is_some_and(|current| current.id == intent.id);
+    Ok(is_same.then_some(locked))
 }
 
-/// Ends a transaction that somebody has met, if it holds the key for too long: its coordinator may be gone, and each reader has to ask its anchor.
-fn look_after(strong: &Arc<Strong>, place: &Place, holder: u128) {
-    if !strong.homes.look_after(&place.row) {
-        return; // somebody does already
+/// Resolves a transaction in the background if it locks the key for too long. Its coordinator may
+/// have failed, and until it is resolved every reader must query its anchor.
+fn monitor_intent(strong: &Arc<StrongCoordinator>, route: &KeyRoute, holder: u128) {
+    if !strong.proposers.start_monitoring(&route.row) {
+        return; // Another task is already monitoring it.
     }
-    let (strong, place) = (strong.clone(), place.clone());
-    strong.tasks.clone().spawn_in(place.scope(), async move {
-        tokio::time::sleep(PATIENCE).await;
-        let due = later(&strong.cluster, &place);
-        if let Ok(now) = read::agreed(&strong, place.key.clone(), due).await
-            && let Ok(record) = now.record()
+    let (strong, route) = (strong.clone(), route.clone());
+    strong.tasks.clone().spawn_in(route.scope(), async move {
+        tokio::time::sleep(LOCK_WAIT_TIMEOUT).await;
+        let ctx = background_context(&strong.cluster, &route);
+        if let Ok(current) = read::agreed_record(&strong, route.key.clone(), ctx).await
+            && let Ok(record) = current.record()
             && let Some(intent) = record.intent().filter(|intent| intent.id == holder)
         {
-            drop(end(&strong, &place, intent, due).await);
+            drop(resolve_intent(&strong, &route, intent, ctx).await);
         }
-        strong.homes.looked_after(&place.row);
+        strong.proposers.stop_monitoring(&route.row);
     });
 }
 
-/// Ends a transaction that holds a key, if it has not ended, and frees the key.
-async fn end(
-    strong: &Arc<Strong>,
-    place: &Place,
+/// Aborts the transaction that locks a key unless it is already decided, then releases the key.
+async fn resolve_intent(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
     intent: &Intent,
-    due: Due,
+    ctx: RequestContext,
 ) -> Result<(), Failure> {
-    let due = Due { traced: Traced::No, ..due };
-    let transaction = Transaction { id: intent.id, since: intent.since, due };
+    let ctx = RequestContext { traced: TraceHandle::Off, ..ctx };
+    let transaction = TransactionHandle { id: intent.id, since: intent.since, ctx };
     let anchor = intent.anchor.clone();
-    if mutation::is_on(Mutation::CancelHereOnly) {
-        let anchor = read::agreed(strong, anchor, due).await?.record()?;
-        let commit = anchor.standing(intent.id, intent.since) == Standing::Committed;
-        let finish = Phase::Finish { commit };
-        return transaction.step(strong, place.key.clone(), finish).await.map(drop);
+    if mutation::is_on(Mutation::AbortOneKeyOnly) {
+        let anchor = read::agreed_record(strong, anchor, ctx).await?.record()?;
+        let commit =
+            anchor.transaction_status(intent.id, intent.since) == TransactionStatus::Committed;
+        let finish = TransactionPhase::Finish { commit };
+        return transaction.step(strong, route.key.clone(), finish).await.map(drop);
     }
-    let (commit, revision) = match transaction.step(strong, anchor, Phase::Cancel).await {
-        Ok(stored) => (true, stored.receipt.agreed.map_or(0, |agreed| agreed.revision)),
-        // what the anchor has forgotten is no longer wanted: had it been committed, this key had been told before
+    let (commit, revision) = match transaction.step(strong, anchor, TransactionPhase::Cancel).await
+    {
+        Ok(stored) => (true, stored.receipt.consensus.map_or(0, |agreement| agreement.revision)),
+        // A transaction that the anchor has forgotten counts as aborted: had it committed, this key
+        // would have been notified first.
         Err(Failure {
             code: ErrorCode::TransactionAborted | ErrorCode::OutcomeForgotten, ..
         }) => (false, 0),
         Err(failure) => return Err(failure),
     };
-    let transaction = Transaction { since: intent.since.max(revision), ..transaction };
-    transaction.step(strong, place.key.clone(), Phase::Finish { commit }).await.map(drop)
+    let transaction = TransactionHandle { since: intent.since.max(revision), ..transaction };
+    transaction.step(strong, route.key.clone(), TransactionPhase::Finish { commit }).await.map(drop)
 }
 
-/// Time for what nobody waits for.
-fn later(cluster: &Cluster, place: &Place) -> Due {
-    let deadline = cluster.clock.now() + HOP_LIMIT;
-    Due { deadline, operation: 0, bucket: place.bucket, traced: Traced::No }
+/// Returns a request context for background work.
+fn background_context(cluster: &Cluster, route: &KeyRoute) -> RequestContext {
+    let deadline = cluster.clock.now() + HOP_TIMEOUT;
+    RequestContext { deadline, operation: 0, bucket: route.bucket, traced: TraceHandle::Off }
 }
 
-/// What is said of one key when all were changed.
-fn outcome(part: &Part, stored: Option<Stored>) -> Reply {
+/// Returns the reply for one key of a committed transaction.
+fn key_reply(part: &TransactionPart, stored: Option<WriteResponse>) -> Reply {
     stored.map(Reply::Written).unwrap_or_else(|| {
-        let detail = "it was changed by an earlier attempt, and the key has forgotten how";
-        failed(of_key(&part.key, Failure::refused(ErrorCode::OutcomeForgotten, detail)))
+        let detail = "an earlier attempt applied the change, but its result is no longer available";
+        failed(with_key(&part.key, Failure::refused(ErrorCode::OutcomeForgotten, detail)))
     })
 }
 
-/// A failure that says of which key it speaks.
-fn of_key(key: &Bytes, failure: Failure) -> Failure {
-    Failure { detail: format!("{}: {}", name(key), failure.detail), ..failure }
+/// Prefixes a failure's detail with the key that it concerns.
+fn with_key(key: &Bytes, failure: Failure) -> Failure {
+    Failure { detail: format!("{}: {}", describe_key(key), failure.detail), ..failure }
 }
 
-fn name(key: &Bytes) -> String {
+fn describe_key(key: &Bytes) -> String {
     format!("key `{}`", String::from_utf8_lossy(key))
 }

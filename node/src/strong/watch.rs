@@ -1,151 +1,182 @@
-//! Watching strong keys: a read that waits until there is something newer.
+//! Watches on strong keys: long-polling reads that wait for a newer revision.
 //!
-//! All who wait for a key here share one look at it, which is a read as any other one. It is taken when this owner has accepted something of the
-//! key, and now and then in any case: a majority may have decided without this owner, and who is no owner hears of nothing.
+//! All watchers of a key on this node share one poll, which is an ordinary linearizable read. The
+//! key is polled whenever this owner accepts a change to it, and also periodically, because a
+//! majority may decide without this owner and a non-owner is never notified.
 //!
 //! ```text
-//!   accepted here ─▶ look ─▶ read, from a majority ─▶ shown to all who wait
+//!   accepted here ─▶ poll ─▶ read from a majority ─▶ published to all watchers
 //!        ▲             │
-//!        └── a pause that grows with their number, so that a crowd does not slow writers down
+//!        └── a delay that grows with the number of watchers, so that writers are not slowed
 //! ```
 //!
-//! What is shown is a state that the key had, and revisions rise. What came between two looks is skipped; the last state is always shown.
+//! Watchers see only states that the key actually had, in increasing revision order. States between
+//! two polls are skipped, but the latest state is always delivered.
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_wire::{BucketId, ErrorCode, Failure, Found, Get, Repair, Reply};
+use atoll_wire::{BucketId, ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, Reply};
 use bytes::Bytes;
 use tokio::{
     sync::Notify,
     time::{sleep, timeout_at},
 };
 
-use super::{Strong, read};
+use super::{StrongCoordinator, read};
 use crate::{
     mutation::{self, Mutation},
     replica::{
         LocalReplica, fence,
-        place::Place,
+        route::KeyRoute,
         strong::{
             is_strong,
-            watches::{LOOK_AGAIN_SOON, revision},
+            watches::{REREAD_DELAY, revision},
         },
     },
-    request::{Due, HOP_LIMIT, failed, trace::Traced},
+    request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
 };
 
-/// How long an owner looks at nothing if it hears nothing.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+/// The polling interval of an owner that accepts no changes to the key.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The pause after news, for each watcher that was told: some thirty times what it takes to tell one. So 3,000 watchers on a node hear
-/// of a change at once, and of the next one three seconds later at the earliest.
-const PAUSE_PER_WATCHER: Duration = Duration::from_millis(1);
+/// The delay after an update, per notified watcher: about thirty times the cost of notifying one.
+/// With 3,000 watchers on a node, one change is delivered immediately and the next at least three
+/// seconds later.
+const DELAY_PER_WATCHER: Duration = Duration::from_millis(1);
 
-/// So many watchers of a key cost no pause.
+/// The number of watchers of a key that add no delay.
 const WATCHERS_UNPACED: usize = 16;
 
-/// The longest pause: well below the time for which a watcher asks.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The maximum delay, well below the timeout of a watch request.
+const MAX_POLL_DELAY: Duration = Duration::from_secs(5);
 
-/// So long before a request's time is over it is told that there is nothing newer.
-const ANSWER_EARLY: Duration = Duration::from_millis(50);
+/// The time before its deadline at which a watch request returns if there is no newer revision.
+const REPLY_MARGIN: Duration = Duration::from_millis(50);
 
-/// Answers when a key has a newer revision than this one; shortly before time is over with what there is.
-pub(crate) async fn newer(strong: Arc<Strong>, get: Get, than: u64, due: Due) -> Reply {
-    let than = than.saturating_sub(mutation::is_on(Mutation::WatchRepeats).into());
-    match try_newer(&strong, get, than, due).await {
+/// Replies when the key's revision exceeds `after_revision`, or with the current state shortly
+/// before the deadline.
+pub(crate) async fn wait_for_newer(
+    strong: Arc<StrongCoordinator>,
+    get: GetRequest,
+    after_revision: u64,
+    ctx: RequestContext,
+) -> Reply {
+    let after_revision =
+        after_revision.saturating_sub(mutation::is_on(Mutation::WatchRepeats).into());
+    match try_wait_for_newer(&strong, get, after_revision, ctx).await {
         Ok(found) => Reply::Found(found),
         Err(failure) => failed(failure),
     }
 }
 
-async fn try_newer(strong: &Arc<Strong>, get: Get, than: u64, due: Due) -> Result<Found, Failure> {
-    if !is_strong(&strong.replica, due.bucket) {
-        let detail = "only keys of strong buckets can be watched: elsewhere there is no order in which values come";
+async fn try_wait_for_newer(
+    strong: &Arc<StrongCoordinator>,
+    get: GetRequest,
+    after_revision: u64,
+    ctx: RequestContext,
+) -> Result<ReadResponse, Failure> {
+    if !is_strong(&strong.replica, ctx.bucket) {
+        let detail = "only keys in strong buckets can be watched, because writes to other buckets \
+                 have no total order";
         return Err(Failure::refused(ErrorCode::WrongKind, detail));
     }
     super::check_levels(&get.quorum)?;
-    let place = Place::of(&strong.replica, due.bucket, get.key.clone())?;
-    let _waits = strong.replica.watches.enter()?;
-    let (shown, look) = strong.replica.watches.join(&place.row, than, strong.clock.now())?;
-    let changed = strong.replica.watches.changed(&place.row);
-    if let Some(look) = look {
+    let route = KeyRoute::new(&strong.replica, ctx.bucket, get.key.clone())?;
+    let _permit = strong.replica.watches.enter()?;
+    let (latest, poll_trigger) =
+        strong.replica.watches.join(&route.row, after_revision, strong.clock.now())?;
+    let changed = strong.replica.watches.changed(&route.row);
+    if let Some(poll_trigger) = poll_trigger {
         strong.tasks.spawn_in(
-            place.scope(),
-            follow(strong.clone(), due.bucket, get.key.clone(), place.row, look),
+            route.scope(),
+            poll_key(strong.clone(), ctx.bucket, get.key.clone(), route.row, poll_trigger),
         );
     }
-    let until = due.deadline - ANSWER_EARLY.min(due.deadline - strong.clock.now());
-    let (mut is_told, mut is_verified) = (false, mutation::is_on(Mutation::WatchLostRevision));
+    let until = ctx.deadline - REPLY_MARGIN.min(ctx.deadline - strong.clock.now());
+    let (mut was_notified, mut is_verified) = (false, mutation::is_on(Mutation::WatchLostRevision));
     loop {
         let next = changed.notified();
-        let is_ahead = matches!(&*shown.borrow(), Some(Ok(found)) if revision(found) < than);
+        let is_ahead =
+            matches!(&*latest.borrow(), Some(Ok(found)) if revision(found) < after_revision);
         if is_ahead && !is_verified {
-            verify(strong, &get, than, due).await?;
+            verify_revision(strong, &get, after_revision, ctx).await?;
             is_verified = true;
         }
-        match &*shown.borrow() {
-            Some(Ok(found)) if revision(found) > than => return Ok(found.clone()),
-            // one from before we came may be over
-            Some(Err(failure)) if is_told => return Err(failure.clone()),
+        match &*latest.borrow() {
+            Some(Ok(found)) if revision(found) > after_revision => return Ok(found.clone()),
+            // A failure from before this request arrived may be outdated.
+            Some(Err(failure)) if was_notified => return Err(failure.clone()),
             Some(_) | None => {}
         }
         match timeout_at(until, next).await {
-            Ok(()) => is_told = true,
+            Ok(()) => was_notified = true,
             Err(_) => break,
         }
     }
-    shown.borrow().clone().unwrap_or_else(|| {
-        let detail = "the owners have not said in time what there is";
+    latest.borrow().clone().unwrap_or_else(|| {
+        let detail = "timed out reading the watched key from its owners";
         Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
     })
 }
 
 /// Rejects a revision that the key has not reached. The state that watchers share may merely be
 /// stale, so this takes a linearizable read, which returns at least any revision a client has seen.
-async fn verify(strong: &Arc<Strong>, get: &Get, seen: u64, due: Due) -> Result<(), Failure> {
-    let current = revision(&read::get(strong, Get { newer_than: None, ..get.clone() }, due).await?);
-    if current >= seen {
+async fn verify_revision(
+    strong: &Arc<StrongCoordinator>,
+    get: &GetRequest,
+    client_revision: u64,
+    ctx: RequestContext,
+) -> Result<(), Failure> {
+    let current =
+        revision(&read::get(strong, GetRequest { newer_than: None, ..get.clone() }, ctx).await?);
+    if current >= client_revision {
         return Ok(());
     }
     let detail = format!(
-        "cannot watch from revision {seen}: the key is at revision {current}. The revision was lost \
+        "cannot watch from revision {client_revision}: the key is at revision {current}. The revision was lost \
          (restore, accepted loss, re-created bucket) or belongs to another key. Discard the value \
          that you hold and watch again without a revision"
     );
     Err(Failure::refused(ErrorCode::PositionLost, detail))
 }
 
-/// Looks at a key for as long as somebody waits for it.
-async fn follow(strong: Arc<Strong>, bucket: BucketId, key: Bytes, row: Bytes, look: Arc<Notify>) {
+/// Polls a key for as long as it has watchers.
+async fn poll_key(
+    strong: Arc<StrongCoordinator>,
+    bucket: BucketId,
+    key: Bytes,
+    row: Bytes,
+    poll_trigger: Arc<Notify>,
+) {
     while strong.replica.watches.is_wanted(&row) {
-        let due = Due {
-            deadline: strong.clock.now() + HOP_LIMIT,
+        let ctx = RequestContext {
+            deadline: strong.clock.now() + HOP_TIMEOUT,
             operation: 0,
             bucket,
-            traced: Traced::No,
+            traced: TraceHandle::Off,
         };
-        let get = Get {
+        let get = GetRequest {
             key: key.clone(),
             session: None,
             quorum: Default::default(),
-            repair: Repair::default(),
+            repair: ReadRepairMode::default(),
             newer_than: None,
         };
-        let found = read::get(&strong, get, due).await;
-        let hears = found.is_ok() && hears_of(&strong.replica, bucket, &key);
-        let told = strong.replica.watches.show(&row, found, strong.clock.now());
-        let crowd = told.saturating_sub(WATCHERS_UNPACED);
-        if crowd > 0 {
-            sleep(PAUSE_MAX.min(PAUSE_PER_WATCHER * crowd as u32)).await;
+        let found = read::get(&strong, get, ctx).await;
+        let is_notified = found.is_ok() && is_acceptor(&strong.replica, bucket, &key);
+        let watcher_count = strong.replica.watches.publish(&row, found, strong.clock.now());
+        let excess_watchers = watcher_count.saturating_sub(WATCHERS_UNPACED);
+        if excess_watchers > 0 {
+            sleep(MAX_POLL_DELAY.min(DELAY_PER_WATCHER * excess_watchers as u32)).await;
         }
-        let again = strong.clock.now() + if hears { LOOK_AGAIN } else { LOOK_AGAIN_SOON };
-        let _ = timeout_at(again, look.notified()).await;
+        let next_poll_at =
+            strong.clock.now() + if is_notified { IDLE_POLL_INTERVAL } else { REREAD_DELAY };
+        let _ = timeout_at(next_poll_at, poll_trigger.notified()).await;
     }
 }
 
-/// Whether this node is among those who accept what becomes of the key.
-fn hears_of(replica: &LocalReplica, bucket: BucketId, key: &Bytes) -> bool {
-    let place = Place::of(replica, bucket, key.clone());
-    place.is_ok_and(|place| fence::owners_only(replica, place.partition, bucket).is_ok())
+/// Returns true if this node is an owner of the key and therefore accepts its changes.
+fn is_acceptor(replica: &LocalReplica, bucket: BucketId, key: &Bytes) -> bool {
+    let route = KeyRoute::new(replica, bucket, key.clone());
+    route.is_ok_and(|route| fence::require_ownership(replica, route.partition, bucket).is_ok())
 }

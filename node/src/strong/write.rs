@@ -1,29 +1,33 @@
-//! A change of a strong key, from the node that was asked to the answer.
+//! Writes to strong keys, from the receiving node to the reply.
 //!
-//! The first owner that can be reached is the home, for every node that sees the same; the others hand on what they are asked. That is
-//! no rule that anything rests on: two homes of a key disturb each other and do no harm.
+//! The first reachable owner is the proposer, and all other nodes with the same view of the cluster
+//! forward writes to it. Correctness does not depend on this: two proposers for one key only slow
+//! each other down.
 //!
-//! A request has an id, and counts once however often it is sent and to whom. So whoever has no answer asks the next owner. *Not applied* is
-//! said only of what was given to nobody else before: of a request that was [tried](atoll_wire::Write::tried) nobody can know.
+//! Each request has an ID and takes effect at most once, however often and to whichever node it is
+//! sent, so a node that gets no reply tries the next owner. *Not applied* is reported only for a
+//! request that was not sent to another node before. The outcome of a request that was already
+//! [tried](atoll_wire::WriteRequest::is_retry) is unknown.
 //!
-//! The steps of a transaction go the same way ([`transact`]).
+//! The steps of a transaction take the same path ([`transact`]).
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_antientropy::{Increment, Operation, Refused};
+use atoll_antientropy::{ChangeError, Increment, Operation};
 use atoll_paxos::{
-    Change, Condition, LockNumber, Outcome as Came, Phase, Request as Wish, Unanswerable,
+    ChangeCondition, ChangeOutcome as ProposalOutcome, ChangeRequest as ProposalRequest,
+    LockNumber, ProposalError, TransactionPhase, ValueChange,
 };
 use atoll_ring::NodeId;
 use atoll_wire::{
-    Agreement, Deed, Effect, ErrorCode, Failure, Lane, Receipt, Reply, Request, Stored,
-    StrongWrite, ViewQuery, Write,
+    Channel, ConsensusResult, ErrorCode, Failure, Receipt, Reply, Request, StrongWrite, TraceEvent,
+    ViewQuery, WriteEffect, WriteRequest, WriteResponse,
 };
 use bytes::Bytes;
 
 use super::{
-    Strong, check_levels,
-    home::{self, Decided},
+    StrongCoordinator, check_levels,
+    proposer::{self, RoundDecision},
     transact,
 };
 use crate::{
@@ -31,116 +35,122 @@ use crate::{
     mutation::{self, Mutation},
     replica::{
         LocalReplica, fence,
-        place::{Place, check_value},
-        strong::{is_strong, steps::Steps},
+        route::{KeyRoute, check_value},
+        strong::{is_strong, steps::PaxosCounters},
     },
-    request::{Due, HOP_LIMIT, SILENCE_SHARE, failed},
+    request::{HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed},
 };
 
-/// How often a request is handed on. The second time is for a home that has just found out that it cannot be one.
+/// The maximum number of times a request is forwarded. The second hop is for a node that has just
+/// found that it cannot be the proposer.
 const HOPS_MAX: u8 = 2;
 
-/// How often the owners are gone through.
-const TURNS_MAX: usize = 4;
+/// The maximum number of passes over the list of owners.
+const MAX_PASSES: usize = 4;
 
-/// Answers whoever wants to change a strong key.
-pub(crate) async fn answer_to(strong: &Arc<Strong>, request: StrongWrite, due: Due) -> Reply {
-    let began = strong.clock.now();
-    let outcome = match is_strong(&strong.replica, due.bucket) {
-        true => write(strong, request, due).await,
+/// Handles a request to write a strong key.
+pub(crate) async fn handle_write(
+    strong: &Arc<StrongCoordinator>,
+    request: StrongWrite,
+    ctx: RequestContext,
+) -> Reply {
+    let started_at = strong.clock.now();
+    let outcome = match is_strong(&strong.replica, ctx.bucket) {
+        true => write(strong, request, ctx).await,
         false => {
-            let detail = "only keys of strong buckets remember the token of a lock";
+            let detail = "fencing tokens are supported only in strong buckets";
             Err(Failure::refused(ErrorCode::WrongKind, detail))
         }
     };
     match outcome {
         Ok(reply) => {
-            strong.request_stats.wrote(strong.clock.now() - began);
+            strong.request_stats.record_write(strong.clock.now() - started_at);
             reply
         }
         Err(failure) => {
-            strong.request_stats.missed(&failure);
+            strong.request_stats.record_failure(&failure);
             failed(failure)
         }
     }
 }
 
-/// Changes a strong key, or takes a step of a transaction there.
+/// Writes a strong key, or executes one step of a transaction on it.
 pub(super) async fn write(
-    strong: &Arc<Strong>,
+    strong: &Arc<StrongCoordinator>,
     mut request: StrongWrite,
-    due: Due,
+    ctx: RequestContext,
 ) -> Result<Reply, Failure> {
-    let place = Place::of(&strong.replica, due.bucket, request.write.key.clone())?;
-    let wish = wish(&strong.replica, &place, &request, due)?;
+    let route = KeyRoute::new(&strong.replica, ctx.bucket, request.write.key.clone())?;
+    let proposal = build_proposal(&strong.replica, &route, &request, ctx)?;
     let hops = request.write.hops.saturating_add(1);
     request.write.hops = hops;
-    let mut last = None;
-    for _ in 0..TURNS_MAX {
-        let place = place.anew(&strong.cluster);
-        strong.traces.note(due, Deed::Planned);
-        for owner in order(&strong.replica, &place, hops) {
-            let tried = &mut request.write.tried;
+    let mut last_failure = None;
+    for _ in 0..MAX_PASSES {
+        let route = route.refresh(&strong.cluster);
+        strong.traces.record(ctx, TraceEvent::Planned);
+        for owner in proposer_candidates(&strong.replica, &route, hops) {
+            let tried = &mut request.write.is_retry;
             let failure = match owner == strong.cluster.id {
-                true => match here(strong, &place, &wish, tried, due).await {
-                    Ok(decided) => return answer(strong, &wish, decided, *tried),
+                true => match propose_locally(strong, &route, &proposal, tried, ctx).await {
+                    Ok(decided) => return build_reply(strong, &proposal, decided, *tried),
                     Err(failure) => failure,
                 },
                 false => {
-                    match Box::pin(hand_over(&strong.replica, owner, &place, &request, due)).await {
+                    match Box::pin(forward(&strong.replica, owner, &route, &request, ctx)).await {
                         Ok(reply) => return Ok(reply),
                         Err(failure) => failure,
                     }
                 }
             };
-            let tried = &mut request.write.tried;
-            if !goes_on(&failure) {
-                return Err(as_tried(failure, *tried));
+            let tried = &mut request.write.is_retry;
+            if !should_try_next_owner(&failure) {
+                return Err(adjust_effect(failure, *tried));
             }
-            *tried |= failure.effect != Effect::NotApplied;
-            last = Some(failure);
+            *tried |= failure.effect != WriteEffect::NotApplied;
+            last_failure = Some(failure);
         }
-        let is_changed = place.is_stale(&strong.cluster);
-        if strong.clock.now() >= due.deadline || !(is_changed || request.write.tried) {
+        let view_changed = route.is_stale(&strong.cluster);
+        if strong.clock.now() >= ctx.deadline || !(view_changed || request.write.is_retry) {
             break;
         }
     }
-    let failure = last.unwrap_or_else(|| {
+    let failure = last_failure.unwrap_or_else(|| {
         let me = strong.cluster.id;
-        if strong.replica.quarantine.covers(&place.row) {
-            let detail = format!("the key is damaged on {me}, and no other owner can change it");
+        if strong.replica.quarantine.covers(&route.row) {
+            let detail = format!("the key is corrupt on {me}, and no other owner can write it");
             return Failure::refused(ErrorCode::Corrupt, detail);
         }
         let detail = format!("no owner of the key can be reached from {me}");
         Failure::refused(ErrorCode::NoOwnerReachable, detail)
     });
-    Err(as_tried(failure, request.write.tried))
+    Err(adjust_effect(failure, request.write.is_retry))
 }
 
-/// Does it as the key's home, when no transaction holds the key any more.
-async fn here(
-    strong: &Arc<Strong>,
-    place: &Place,
-    wish: &Wish,
+/// Executes the proposal with this node as the proposer, after waiting for any transaction that has
+/// locked the key.
+async fn propose_locally(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    proposal: &ProposalRequest,
     tried: &mut bool,
-    due: Due,
-) -> Result<Decided, Failure> {
+    ctx: RequestContext,
+) -> Result<RoundDecision, Failure> {
     loop {
-        let decided = home::decide(strong, place, Some(wish.clone()), due).await?;
+        let decided = proposer::decide(strong, route, Some(proposal.clone()), ctx).await?;
         *tried |= decided.was_sent;
-        match decided.came {
-            Some(Err(Unanswerable::Held(holder))) => {
-                Box::pin(transact::wait_for(strong, place, holder, wish, due)).await?;
+        match decided.outcome {
+            Some(Err(ProposalError::Held(holder))) => {
+                Box::pin(transact::wait_for_unlock(strong, route, holder, proposal, ctx)).await?;
             }
-            Some(Err(Unanswerable::Crowded)) => {
-                Box::pin(transact::tell_others(strong, place, due)).await?
+            Some(Err(ProposalError::TooManyUnfinished)) => {
+                Box::pin(transact::propagate_commits(strong, route, ctx)).await?
             }
-            Some(Ok(came))
-                if came.is_done()
-                    && let Phase::Commit { others } = &wish.phase
+            Some(Ok(outcome))
+                if outcome.is_done()
+                    && let TransactionPhase::Commit { others } = &proposal.phase
                     && !others.is_empty() =>
             {
-                transact::committed(strong, place, wish, came.revision(), others);
+                transact::on_committed(strong, route, proposal, outcome.revision(), others);
                 return Ok(decided);
             }
             _ => return Ok(decided),
@@ -148,69 +158,78 @@ async fn here(
     }
 }
 
-/// What somebody wants, as the owners are told it.
-fn wish(
+/// Validates a write and converts it to a Paxos proposal.
+fn build_proposal(
     replica: &LocalReplica,
-    place: &Place,
+    route: &KeyRoute,
     request: &StrongWrite,
-    due: Due,
-) -> Result<Wish, Failure> {
+    ctx: RequestContext,
+) -> Result<ProposalRequest, Failure> {
     let StrongWrite { token, phase, since, write } = request;
     let token = if mutation::is_on(Mutation::IgnoreToken) { 0 } else { *token };
     let condition = write.condition;
     check_levels(&write.quorum)?;
-    if write.ttl_ms.is_some_and(|ttl| ttl != Write::FOR_EVER) {
-        let detail = "values of a strong bucket do not expire: a clock would decide; delete them, on condition of their revision";
+    if write.ttl_ms.is_some_and(|ttl| ttl != WriteRequest::NO_EXPIRY) {
+        let detail = "values in a strong bucket cannot have a TTL, because expiry depends on clocks; \
+                 use a delete that is conditional on the revision instead";
         return Err(Failure::refused(ErrorCode::BadOperation, detail));
     }
-    let change = change(place, &write.operation)?;
-    if matches!(phase, Phase::Place { .. } | Phase::Commit { .. }) {
-        replica.takes_change(false)?;
+    let change = decode_change(route, &write.operation)?;
+    if matches!(phase, TransactionPhase::Prepare { .. } | TransactionPhase::Commit { .. }) {
+        replica.check_change_allowed(false)?;
     }
-    if *phase != Phase::Alone {
+    if *phase != TransactionPhase::Standalone {
         let phase = phase.clone();
-        return Ok(Wish { id: due.operation, since: *since, condition, token, change, phase });
+        return Ok(ProposalRequest {
+            id: ctx.operation,
+            since: *since,
+            condition,
+            token,
+            change,
+            phase,
+        });
     }
-    replica.takes_change(matches!(change, Change::Delete))?;
-    let since = match mutation::is_on(Mutation::RaiseSince) && !write.tried {
-        true => replica.steps.heard(),
-        false => Steps::of_token(&replica.cluster, write.context.clone())?,
+    replica.check_change_allowed(matches!(change, ValueChange::Delete))?;
+    let since = match mutation::is_on(Mutation::RaiseSince) && !write.is_retry {
+        true => replica.paxos.highest_step(),
+        false => PaxosCounters::step_from_token(&replica.cluster, write.context.clone())?,
     };
-    let id = Wish::id(due.operation, condition, token, &change);
-    Ok(Wish { token, ..Wish::new(id, since, condition, change) })
+    let id = ProposalRequest::id(ctx.operation, condition, token, &change);
+    Ok(ProposalRequest { token, ..ProposalRequest::new(id, since, condition, change) })
 }
 
-/// What an operation does to a strong key.
-pub(super) fn change(place: &Place, operation: &Bytes) -> Result<Change, Failure> {
+/// Decodes an operation into the change that it makes to a strong key.
+pub(super) fn decode_change(route: &KeyRoute, operation: &Bytes) -> Result<ValueChange, Failure> {
     if operation.is_empty() {
-        return Ok(Change::Keep);
+        return Ok(ValueChange::Keep);
     }
     let operation = Operation::decode(operation).map_err(|error| {
-        Failure::refused(ErrorCode::BadOperation, format!("the operation cannot be read: {error}"))
+        Failure::refused(ErrorCode::BadOperation, format!("cannot decode the operation: {error}"))
     })?;
     Ok(match operation {
         Operation::Put { value, .. } => {
-            check_value(&value, place)?;
-            Change::Put(value)
+            check_value(&value, route)?;
+            ValueChange::Put(value)
         }
-        Operation::Clear => Change::Delete,
-        Operation::Increment(Increment::Once(by)) => Change::Add(by),
+        Operation::Clear => ValueChange::Delete,
+        Operation::Increment(Increment::Once(by)) => ValueChange::Add(by),
         _ => {
-            let detail =
-                "a strong key is put, deleted, or counted; the bucket holds no other kind of value";
+            let detail = "a strong key supports only put, delete and increment";
             return Err(Failure::refused(ErrorCode::WrongKind, detail));
         }
     })
 }
 
-/// Whom to ask, one after the other: the owners in their order, as far as they are up, and those that owe answers last. Whoever was handed a request does it itself if it can.
-fn order(replica: &LocalReplica, place: &Place, hops: u8) -> Vec<NodeId> {
+/// Returns the owners to try, in order: those that are up in preference order, with unresponsive
+/// ones last. A node that received a forwarded request puts itself first if it can propose.
+fn proposer_candidates(replica: &LocalReplica, route: &KeyRoute, hops: u8) -> Vec<NodeId> {
     let me = replica.cluster.id;
-    let mut owners = place.owners(place.bucket_n()).all();
+    let mut owners = route.owners(route.bucket_n()).all();
     owners.retain(|owner| *owner == me || !replica.cluster.failure_detector.is_down(*owner));
-    let is_fit = owners.contains(&me) && home::fitness(replica, place).is_ok();
-    owners.sort_by_key(|owner| replica.cluster.failure_detector.rank(*owner).0); // stable: the silent last
-    if !is_fit {
+    let can_propose = owners.contains(&me) && proposer::check_can_propose(replica, route).is_ok();
+    // The sort is stable; unresponsive owners come last.
+    owners.sort_by_key(|owner| replica.cluster.failure_detector.rank(*owner).0);
+    if !can_propose {
         owners.retain(|owner| *owner != me);
     } else if hops > 1 {
         owners.sort_by_key(|owner| *owner != me); // stable
@@ -221,173 +240,204 @@ fn order(replica: &LocalReplica, place: &Place, hops: u8) -> Vec<NodeId> {
     owners
 }
 
-/// Whether the next owner is asked after this.
-fn goes_on(failure: &Failure) -> bool {
+/// Returns true if the next owner should be tried after this failure.
+fn should_try_next_owner(failure: &Failure) -> bool {
     matches!(
         failure.code,
         ErrorCode::StaleView
             | ErrorCode::ReadOnly
             | ErrorCode::Stopping
-            | ErrorCode::Rising
+            | ErrorCode::Starting
             | ErrorCode::Overloaded
             | ErrorCode::Corrupt
             | ErrorCode::NoOwnerReachable
     )
 }
 
-/// A refusal of something that may have been done before says nothing, unless the key itself has decided.
-fn as_tried(failure: Failure, tried: bool) -> Failure {
+/// Changes "not applied" to "unknown" if an earlier attempt may have been applied, unless the
+/// failure is the key's own decision.
+fn adjust_effect(failure: Failure, tried: bool) -> Failure {
     match failure.effect {
         _ if failure.code.is_outcome() => failure,
-        Effect::NotApplied if tried => Failure { effect: Effect::Unknown, ..failure },
+        WriteEffect::NotApplied if tried => Failure { effect: WriteEffect::Unknown, ..failure },
         _ => failure,
     }
 }
 
-/// Asks another node to be the home.
-async fn hand_over(
+/// Forwards the request to another owner, which acts as the proposer.
+async fn forward(
     replica: &LocalReplica,
     to: NodeId,
-    place: &Place,
+    route: &KeyRoute,
     request: &StrongWrite,
-    due: Due,
+    ctx: RequestContext,
 ) -> Result<Reply, Failure> {
-    let envelope = place.envelope(&replica.cluster, due);
-    replica.traces.note_with(due, Deed::HandedOver, to);
+    let envelope = route.envelope(&replica.cluster, ctx);
+    replica.traces.record_with_peer(ctx, TraceEvent::Forwarded, to);
     let request = request.clone().into_request();
-    let call = replica.cluster.transport.call(to, Lane::Request, envelope, request);
+    let call = replica.cluster.transport.call(to, Channel::Request, envelope, request);
     let now = replica.clock.now();
-    let limit = due.deadline.min(now + HOP_LIMIT);
-    let patience = due.deadline.saturating_duration_since(now) / SILENCE_SHARE;
-    let lost = |effect, why: String| {
-        let detail = format!("handed to {to}: {why}");
+    let limit = ctx.deadline.min(now + HOP_TIMEOUT);
+    let probe_after = ctx.deadline.saturating_duration_since(now) / RESPONSE_TIMEOUT_DIVISOR;
+    let forward_failure = |effect, reason: String| {
+        let detail = format!("forwarded to {to}: {reason}");
         Failure { effect, ..Failure::refused(ErrorCode::NoOwnerReachable, detail) }
     };
     tokio::pin!(call);
-    let answer = match tokio::time::timeout_at(limit.min(now + patience), &mut call).await {
+    let answer = match tokio::time::timeout_at(limit.min(now + probe_after), &mut call).await {
         Ok(answer) => Ok(answer),
-        // one that is busy is waited for, one that is gone is not: whoever comes next finds what it has done
-        Err(_) if is_there(&replica.cluster, to, patience).await => {
+        // Keep waiting for an owner that is only busy, but not for one that is down. The next
+        // proposer will find any change that it made.
+        Err(_) if is_responsive(&replica.cluster, to, probe_after).await => {
             tokio::time::timeout_at(limit, call).await
         }
-        Err(late) => {
-            replica.cluster.failure_detector.silent(to);
-            Err(late)
+        Err(elapsed) => {
+            replica.cluster.failure_detector.mark_unresponsive(to);
+            Err(elapsed)
         }
     };
     let Ok(answer) = answer else {
-        return Err(lost(Effect::Unknown, "no answer in time".into()));
+        return Err(forward_failure(WriteEffect::Unknown, "timed out waiting for a reply".into()));
     };
-    replica.cluster.failure_detector.learn(to, &answer);
-    replica.traces.note_with(due, Deed::HandedBack, to);
+    replica.cluster.failure_detector.record_result(to, &answer);
+    replica.traces.record_with_peer(ctx, TraceEvent::ForwardReturned, to);
     match answer {
         Ok((epoch, Reply::Failed(failure))) => {
             if failure.code == ErrorCode::StaleView {
-                fence::catch_up(&replica.cluster, to, epoch, due.deadline).await;
+                fence::catch_up(&replica.cluster, to, epoch, ctx.deadline).await;
             }
             Err(*failure)
         }
         Ok((_, reply)) => Ok(reply),
-        Err(error) if error.not_sent() => Err(lost(Effect::NotApplied, error.to_string())),
-        Err(error) => Err(lost(Effect::Unknown, error.to_string())),
+        Err(error) if error.not_sent() => {
+            Err(forward_failure(WriteEffect::NotApplied, error.to_string()))
+        }
+        Err(error) => Err(forward_failure(WriteEffect::Unknown, error.to_string())),
     }
 }
 
-/// Whether a node answers anything at all.
-async fn is_there(cluster: &Cluster, who: NodeId, within: Duration) -> bool {
+/// Returns true if a node responds to a control request within the given time.
+async fn is_responsive(cluster: &Cluster, node: NodeId, within: Duration) -> bool {
     let until = cluster.clock.now() + within;
-    let question = Request::View(ViewQuery { have: cluster.view().epoch().0 });
-    let call = cluster.transport.call(who, Lane::Control, cluster.envelope(until, 0), question);
+    let probe = Request::View(ViewQuery { known_epoch: cluster.view().epoch().0 });
+    let call = cluster.transport.call(node, Channel::Control, cluster.envelope(until, 0), probe);
     matches!(tokio::time::timeout_at(until, call).await, Ok(Ok(_)))
 }
 
-/// Why a transaction that was whole has come to nothing.
-pub(super) const ABORTED: &str = "another request needed a key that the transaction held, or it came too late; nothing was changed, and it can be begun again";
+/// The error detail for a valid transaction that was aborted.
+pub(super) const ABORTED: &str = "the transaction was aborted because it conflicted with another request or took too \
+         long; nothing was changed, and it can be retried";
 
-/// What the client is told.
-fn answer(strong: &Strong, wish: &Wish, decided: Decided, tried: bool) -> Result<Reply, Failure> {
-    let Decided { came, was_sent, mut receipt } = decided;
-    let agreed = receipt.agreed.take().expect("a decision says what was agreed on");
-    let with =
-        |receipt: Receipt, agreed: Agreement| Receipt { agreed: Some(Box::new(agreed)), ..receipt };
+/// Converts the result of a round to the reply for the client.
+fn build_reply(
+    strong: &StrongCoordinator,
+    proposal: &ProposalRequest,
+    decided: RoundDecision,
+    tried: bool,
+) -> Result<Reply, Failure> {
+    let RoundDecision { outcome, was_sent, mut receipt } = decided;
+    let agreement =
+        receipt.consensus.take().expect("the receipt of a decision contains an agreement");
+    let with_agreement = |receipt: Receipt, agreement: ConsensusResult| Receipt {
+        consensus: Some(Box::new(agreement)),
+        ..receipt
+    };
     let refuse = |code, detail: String, revision, receipt| Failure {
-        receipt: Some(Box::new(with(receipt, Agreement { revision, ..*agreed }))),
+        receipt: Some(Box::new(with_agreement(
+            receipt,
+            ConsensusResult { revision, ..*agreement },
+        ))),
         ..Failure::refused(code, detail)
     };
-    match came {
-        None | Some(Err(Unanswerable::Forgotten)) => {
-            let detail = "so much has happened to the key since the request was first sent that its owners cannot say whether it was \
-                          done; read the key, and ask anew with the context of that answer";
-            let effect = if tried || was_sent { Effect::Unknown } else { Effect::NotApplied };
+    match outcome {
+        None | Some(Err(ProposalError::Forgotten)) => {
+            let detail = "the key has changed too often since the request was first sent, so its \
+                     owners cannot determine whether it was applied; read the key and retry with \
+                     the context of that read";
+            let effect =
+                if tried || was_sent { WriteEffect::Unknown } else { WriteEffect::NotApplied };
             let failure =
-                refuse(ErrorCode::OutcomeForgotten, detail.into(), agreed.revision, receipt);
+                refuse(ErrorCode::OutcomeForgotten, detail.into(), agreement.revision, receipt);
             Err(Failure { effect, ..failure })
         }
-        Some(Err(Unanswerable::NumberUsed)) => {
-            Err(Failure::refused(ErrorCode::BadOperation, Refused::NumberUsed.to_string()))
+        Some(Err(ProposalError::OperationIdReused)) => Err(Failure::refused(
+            ErrorCode::BadOperation,
+            ChangeError::OperationIdReused.to_string(),
+        )),
+        Some(Err(ProposalError::Cancelled)) => {
+            Err(refuse(ErrorCode::TransactionAborted, ABORTED.into(), agreement.revision, receipt))
         }
-        Some(Err(Unanswerable::Cancelled)) => {
-            Err(refuse(ErrorCode::TransactionAborted, ABORTED.into(), agreed.revision, receipt))
+        Some(Err(blocked @ (ProposalError::Held(_) | ProposalError::TooManyUnfinished))) => {
+            unreachable!("the proposer waits until the key is no longer blocked: {blocked:?}")
         }
-        Some(Err(held @ (Unanswerable::Held(_) | Unanswerable::Crowded))) => {
-            unreachable!("it was waited for: {held:?}")
-        }
-        Some(Ok(Came::Outdated { token })) if LockNumber::differs(wish.token, token) => {
+        Some(Ok(ProposalOutcome::Outdated { token }))
+            if LockNumber::differs(proposal.token, token) =>
+        {
             let detail = format!(
-                "token {} is from another lock than {token}, which the key has seen; nothing was changed. A key stays with its first lock: take that one (its tokens end in the same three digits), or use another key",
-                wish.token
+                "fencing token {} belongs to a different lock than {token}, which the key \
+                     has already seen; nothing was changed. A key stays bound to its first lock: \
+                     acquire that lock (its tokens end in the same three digits), or use another \
+                     key",
+                proposal.token
             );
-            Err(refuse(ErrorCode::TokenTooOld, detail, agreed.revision, receipt))
+            Err(refuse(ErrorCode::TokenTooOld, detail, agreement.revision, receipt))
         }
-        Some(Ok(Came::Outdated { token })) => {
+        Some(Ok(ProposalOutcome::Outdated { token })) => {
             let detail = format!(
-                "token {} was shown, and the key has seen {token}: the lock is somebody else's by now; nothing was changed",
-                wish.token
+                "fencing token {} is older than {token}, which the key has already seen, so \
+                     the lock has a new holder; nothing was changed",
+                proposal.token
             );
-            Err(refuse(ErrorCode::TokenTooOld, detail, agreed.revision, receipt))
+            Err(refuse(ErrorCode::TokenTooOld, detail, agreement.revision, receipt))
         }
-        Some(Ok(came @ (Came::Done { .. } | Came::Kept { .. }))) => {
-            let (revision, before, sum) = match came {
-                Came::Done { revision, before, sum } => (revision, Some(before), sum),
-                Came::Kept { revision } => (revision, None, None),
-                _ => unreachable!("it was done"),
+        Some(Ok(outcome @ (ProposalOutcome::Done { .. } | ProposalOutcome::Unchanged { .. }))) => {
+            let (revision, before, sum) = match outcome {
+                ProposalOutcome::Done { revision, before, sum } => (revision, Some(before), sum),
+                ProposalOutcome::Unchanged { revision } => (revision, None, None),
+                _ => unreachable!("the outer pattern matches only successful outcomes"),
             };
-            if wish.phase == Phase::Alone {
+            if proposal.phase == TransactionPhase::Standalone {
                 strong.request_stats.count_write();
             }
-            let agreed = Agreement { revision, before, sum, ..*agreed };
-            let context = strong.replica.steps.seal(&strong.cluster);
-            Ok(Reply::Written(Stored {
+            let agreement =
+                ConsensusResult { revision, previous_revision: before, sum, ..*agreement };
+            let context = strong.replica.paxos.seal(&strong.cluster);
+            Ok(Reply::Written(WriteResponse {
                 session: context.clone(),
                 context,
-                dot: (agreed.ballot.node.0, 0, revision),
-                receipt: with(receipt, agreed),
+                dot: (agreement.ballot.node.0, 0, revision),
+                receipt: with_agreement(receipt, agreement),
                 returned: Default::default(),
             }))
         }
-        Some(Ok(Came::NotMet { revision })) => {
-            let there = match revision {
-                0 => "there never was a value".into(),
-                revision => format!("it is at revision {revision}"),
+        Some(Ok(ProposalOutcome::NotMet { revision })) => {
+            let actual = match revision {
+                0 => "the key has never had a value".into(),
+                revision => format!("the key is at revision {revision}"),
             };
-            let wanted = match wish.condition {
-                Condition::Revision(0) => "the key was to have had no value ever".into(),
-                Condition::Revision(wanted) => format!("revision {wanted} was expected"),
-                Condition::Absent => "the key was to have no value".into(),
-                Condition::Value(_) => "another value was expected".into(),
-                Condition::AtLeast(least) => format!("a number not below {least} was expected"),
-                Condition::AtLeastFloor => {
-                    "a number not below the revision floor was expected".into()
+            let expected = match proposal.condition {
+                ChangeCondition::Revision(0) => "expected a key that has never had a value".into(),
+                ChangeCondition::Revision(expected_revision) => {
+                    format!("expected revision {expected_revision}")
                 }
-                Condition::UnusedSince(_) => "an unused log offset was expected".into(),
-                Condition::None => String::new(),
+                ChangeCondition::Absent => "expected the key to have no value".into(),
+                ChangeCondition::Value(_) => "expected a different value".into(),
+                ChangeCondition::AtLeast(minimum) => {
+                    format!("expected a number of at least {minimum}")
+                }
+                ChangeCondition::AtLeastMinRevision => {
+                    "expected a number of at least the minimum revision".into()
+                }
+                ChangeCondition::UnusedSince(_) => "expected an unused log offset".into(),
+                ChangeCondition::None => String::new(),
             };
-            let detail = format!("{wanted}, and {there}; nothing was changed");
+            let detail = format!("{expected}, but {actual}; nothing was changed");
             Err(refuse(ErrorCode::ConditionNotMet, detail, revision, receipt))
         }
-        Some(Ok(Came::NoNumber { revision })) => {
+        Some(Ok(ProposalOutcome::NotNumeric { revision })) => {
             let detail = format!(
-                "the value, at revision {revision}, is no whole number, or the sum would not fit into 64 bits; nothing was changed"
+                "cannot increment: the value at revision {revision} is not an integer, or \
+                     the sum would overflow 64 bits; nothing was changed"
             );
             Err(refuse(ErrorCode::NotANumber, detail, revision, receipt))
         }

@@ -1,13 +1,15 @@
-//! Fault injection: what goes wrong on a running node that may be broken on purpose.
+//! Fault injection for a running node that was started with `--allow-faults`.
 //!
-//! The node keeps one list, `DATA/faults.toml` ([`FaultList`] says what may stand in it), and obeys it as long as it runs.
-//! The list comes by two ways: an operator sends another, which is written down, obeyed at once and only then answered; or
-//! somebody changes the file, which is read again a few times a second. Times that a fault names are kept here, by the true
-//! clock.
+//! The node applies the fault list in `DATA/faults.toml` (see [`FaultList`]) for as long as it
+//! runs. The list can change in two ways. An operator can send a new one, which is written to the
+//! file and applied before the node replies. Alternatively the file can be edited, and the node
+//! rereads it a few times per second. Fault schedules are evaluated against the real clock.
 //!
-//! Each fault has a **seam** that obeys it: free space, slow syncs and held steps in [`crate::testing::faulty_store`], links at the
-//! socket ([`atoll_transport::link_faults`]), the wall clock in [`SkewedClock`]. What the list says and nobody knows is refused
-//! as a whole: silence would look like a node that bore it. A certificate is no fault of the list: the testnet lets it expire.
+//! Each fault has an injection point: [`crate::testing::faulty_store`] for free space, slow syncs
+//! and paused steps, the socket for links ([`atoll_transport::link_faults`]), and [`SkewedClock`]
+//! for the wall clock. A list that contains an unknown fault is rejected entirely, because ignoring
+//! the fault would make it look as if the node had tolerated it. Certificate faults are not part of
+//! the list; the testnet lets the certificate expire instead.
 
 use std::{
     fs, io,
@@ -27,70 +29,71 @@ use parking_lot::Mutex;
 use crate::{
     clock::{Clock, SkewedClock},
     request::failed,
-    testing::faulty_store::Faults,
+    testing::faulty_store::StoreFaults,
 };
 
-/// What a node was told to bear, and whoever obeys.
-pub struct StandingFaults {
+/// The faults that are configured on a node, and the components that apply them.
+pub struct ActiveFaults {
     file: PathBuf,
     clock: Arc<dyn Clock>,
-    seams: Seams,
+    injectors: FaultInjectors,
     list: Mutex<FaultList>,
 }
 
-/// Whoever obeys.
+/// The components that inject faults.
 #[derive(Clone)]
-pub struct Seams {
-    /// The disk.
-    pub store: Arc<Faults>,
-    /// What is sent to other nodes.
+pub struct FaultInjectors {
+    /// Disk faults.
+    pub store: Arc<StoreFaults>,
+    /// Faults on outgoing links to other nodes.
     pub links: Arc<LinkFaults>,
-    /// The clock that the node goes by.
+    /// The node's wall clock.
     pub clock: Arc<SkewedClock>,
 }
 
-impl StandingFaults {
-    /// Reads the file and begins to obey it. A file that is not there commands nothing. The clock is the true one, whatever
-    /// the list says of the node's.
+impl ActiveFaults {
+    /// Reads the fault file and applies it. A missing file means no faults. `clock` must be the
+    /// real clock, unaffected by clock faults.
     ///
     /// # Errors
-    /// The file cannot be read or obeyed.
+    /// The file cannot be read or is invalid.
     pub fn open(
         file: PathBuf,
         clock: Arc<dyn Clock>,
-        seams: Seams,
-    ) -> Result<Arc<StandingFaults>, String> {
-        let standing = StandingFaults { file, clock, seams, list: Mutex::default() };
-        standing.read()?;
-        Ok(Arc::new(standing))
+        injectors: FaultInjectors,
+    ) -> Result<Arc<ActiveFaults>, String> {
+        let active = ActiveFaults { file, clock, injectors, list: Mutex::default() };
+        active.reload()?;
+        Ok(Arc::new(active))
     }
 
-    /// Goes on obeying: the file, which may change, and the times in it. Runs until it is dropped.
-    pub async fn follow(&self) {
-        let mut complaint = None;
+    /// Periodically reloads the file and re-evaluates fault schedules. Runs until the future is
+    /// dropped.
+    pub async fn poll_file(&self) {
+        let mut last_error = None;
         loop {
-            tokio::time::sleep(FOLLOW_EVERY).await;
-            let now = self.read().err();
-            if let Some(reason) = &now
-                && now != complaint
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let error = self.reload().err();
+            if let Some(reason) = &error
+                && error != last_error
             {
-                tracing::error!(reason, "the list of faults is not understood and not obeyed");
+                tracing::error!(reason, "ignoring invalid fault list");
             }
-            complaint = now;
+            last_error = error;
         }
     }
 
-    /// What goes wrong.
+    /// Returns the configured faults and the real time.
     pub fn report(&self) -> FaultsReport {
         let list = self.list.lock().clone();
         FaultsReport { list, wall_ms: self.clock.wall_ms() }
     }
 
-    /// Writes the list down and obeys it from now on.
+    /// Persists a new fault list and applies it.
     ///
     /// # Errors
-    /// It cannot be obeyed, or not be written. Then all is as it was.
-    pub fn command(&self, list: FaultList) -> Result<(), Failure> {
+    /// The list is invalid or cannot be written. The previous faults then remain active.
+    pub fn set(&self, list: FaultList) -> Result<(), Failure> {
         let bad = |reason: String| Failure::refused(ErrorCode::BadFaults, reason);
         list.check().map_err(|error| bad(error.to_string()))?;
         write(&self.file, &list).map_err(|error| {
@@ -98,39 +101,39 @@ impl StandingFaults {
             Failure::refused(ErrorCode::Internal, detail)
         })?;
         match list == FaultList::default() {
-            true => tracing::warn!("no longer broken on purpose, as an operator commands"),
-            false => tracing::warn!(links = list.links.len(), "broken on purpose, as commanded"),
+            true => tracing::warn!("all injected faults cleared by an operator"),
+            false => tracing::warn!(links = list.links.len(), "faults injected by an operator"),
         }
-        self.obey(list);
+        self.apply(list);
         Ok(())
     }
 
-    /// Reads the file and obeys it. If it says nothing that could be obeyed, all stays as it was.
-    fn read(&self) -> Result<(), String> {
+    /// Reads the file and applies it. If it is invalid, the previous faults remain active.
+    fn reload(&self) -> Result<(), String> {
         let list = match small_file::read_text(&self.file, SETTINGS_BYTES_MAX) {
             Ok(text) => FaultList::parse(&text).map_err(|error| error.to_string())?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => FaultList::default(),
             Err(error) => return Err(error.to_string()),
         };
-        self.obey(list);
+        self.apply(list);
         Ok(())
     }
 
-    /// Tells every seam what is so now.
-    fn obey(&self, list: FaultList) {
-        let so = list.at(self.clock.wall_ms());
-        let Seams { store, links, clock } = &self.seams;
-        store.pretend_free(so.free_bytes);
-        store.slow(Duration::from_millis(so.slow_ms.unwrap_or(0).into()));
-        store.hold(so.hold);
-        clock.set_ahead(so.clock_ahead_ms.unwrap_or(0));
-        links.command(list.seed, &list.links); // which keeps their times by itself
+    /// Passes the currently active faults to each injector.
+    fn apply(&self, list: FaultList) {
+        let current = list.active_at(self.clock.wall_ms());
+        let FaultInjectors { store, links, clock } = &self.injectors;
+        store.set_free_bytes(current.free_bytes);
+        store.set_sync_delay(Duration::from_millis(current.slow_ms.unwrap_or(0).into()));
+        store.hold(current.hold);
+        clock.set_ahead(current.clock_ahead_ms.unwrap_or(0));
+        links.set_faults(list.seed, &list.links); // Link faults evaluate their own schedules.
         *self.list.lock() = list;
     }
 }
 
-/// Puts the list in the place of the one before in one step: whoever reads finds one or the other. A list that commands
-/// nothing leaves no file.
+/// Replaces the file atomically, so that a reader sees either the old list or the new one. An empty
+/// list removes the file.
 fn write(file: &Path, list: &FaultList) -> io::Result<()> {
     if *list == FaultList::default() {
         return match fs::remove_file(file) {
@@ -138,202 +141,206 @@ fn write(file: &Path, list: &FaultList) -> io::Result<()> {
             Ok(()) | Err(_) => Ok(()),
         };
     }
-    let unfinished = file.with_extension("toml.new");
-    fs::write(&unfinished, list.text())?;
-    fs::rename(&unfinished, file)
+    let temp_file = file.with_extension("toml.new");
+    fs::write(&temp_file, list.to_toml())?;
+    fs::rename(&temp_file, file)
 }
 
-/// Answers an operator.
-pub(crate) fn answer(
+/// Handles an operator's request to read or replace the fault list.
+pub(crate) fn handle_request(
     id: NodeId,
-    standing: Option<&StandingFaults>,
-    asked: &FaultsRequest,
+    active: Option<&ActiveFaults>,
+    request: &FaultsRequest,
 ) -> Reply {
-    let Some(standing) = standing else {
+    let Some(active) = active else {
         let detail = format!("{id} was started without --allow-faults");
         return failed(Failure::refused(ErrorCode::FaultsNotAllowed, detail));
     };
-    if let Some(list) = &asked.list
-        && let Err(failure) = standing.command((**list).clone())
+    if let Some(list) = &request.list
+        && let Err(failure) = active.set((**list).clone())
     {
         return failed(failure);
     }
-    Reply::Faults(Box::new(standing.report()))
+    Reply::Faults(Box::new(active.report()))
 }
 
-/// How often the file is read and times are looked at. Sooner than the disk is looked at, which is what most of it speaks
-/// of; faults of links keep their times by themselves.
-const FOLLOW_EVERY: Duration = Duration::from_millis(250);
+/// The interval at which the file is reloaded and schedules are evaluated. It is shorter than the
+/// interval of the disk space check, which most of these faults affect. Link faults evaluate their
+/// own schedules.
+const RELOAD_INTERVAL: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
 mod tests {
     use atoll_ring::NodeId;
-    use atoll_wire::faults::{ClockFault, Step, When};
+    use atoll_wire::faults::{ClockFault, FaultWindow, MoveStep};
 
     use super::*;
     use crate::{
         clock::{SimulatedClock, SystemClock},
-        storage::{Room, Store as _, memory::MemoryStore},
+        storage::{DiskCapacity, Store as _, memory::MemoryStore},
         testing::faulty_store::FaultyStore,
     };
 
-    /// A list on a clock that we move.
-    struct House {
-        folder: tempfile::TempDir,
+    /// Active faults on a simulated clock.
+    struct FaultFixture {
+        dir: tempfile::TempDir,
         clock: Arc<SimulatedClock>,
         skewed: Arc<SkewedClock>,
         store: FaultyStore,
-        faults: Arc<Faults>,
-        standing: Arc<StandingFaults>,
+        faults: Arc<StoreFaults>,
+        active: Arc<ActiveFaults>,
     }
 
-    impl House {
-        fn new() -> House {
-            let folder = tempfile::tempdir().expect("a directory");
+    impl FaultFixture {
+        fn new() -> FaultFixture {
+            let dir = tempfile::tempdir().expect("a directory");
             let memory = MemoryStore::new();
-            memory.set_room(Some(Room { free_bytes: 100, total_bytes: 1000 }));
-            let faults = Faults::new();
+            memory.set_capacity(Some(DiskCapacity { free_bytes: 100, total_bytes: 1000 }));
+            let faults = StoreFaults::new();
             let store = FaultyStore::new(Arc::new(memory), faults.clone());
             let clock = Arc::new(SimulatedClock::starting_at(1000));
-            let file = folder.path().join("faults.toml");
-            let seams = seams(faults.clone());
-            let skewed = seams.clock.clone();
-            let standing = StandingFaults::open(file, clock.clone(), seams);
-            let standing = standing.expect("nothing is there");
-            House { folder, clock, skewed, store, faults, standing }
+            let file = dir.path().join("faults.toml");
+            let injectors = new_injectors(faults.clone());
+            let skewed = injectors.clock.clone();
+            let active = ActiveFaults::open(file, clock.clone(), injectors);
+            let active = active.expect("a missing file is valid");
+            FaultFixture { dir, clock, skewed, store, faults, active }
         }
 
         fn file(&self) -> PathBuf {
-            self.folder.path().join("faults.toml")
+            self.dir.path().join("faults.toml")
         }
 
-        /// Writes the file by hand, and says whether it is obeyed.
-        fn read(&self, text: &str) -> bool {
+        /// Writes the fault file directly and returns true if it was applied.
+        fn write_and_reload(&self, text: &str) -> bool {
             fs::write(self.file(), text).expect("writable");
-            self.standing.read().is_ok()
+            self.active.reload().is_ok()
         }
 
         fn free_bytes(&self) -> u64 {
-            self.store.room().expect("told").free_bytes
+            self.store.capacity().expect("disk space is known").free_bytes
         }
 
         fn held(&self) -> [bool; 4] {
-            Step::ALL.map(|step| self.faults.holds(step))
+            MoveStep::ALL.map(|step| self.faults.holds(step))
         }
     }
 
-    fn seams(store: Arc<Faults>) -> Seams {
-        Seams { store, links: Arc::new(LinkFaults::new(NodeId(1))), clock: Arc::default() }
+    fn new_injectors(store: Arc<StoreFaults>) -> FaultInjectors {
+        FaultInjectors { store, links: Arc::new(LinkFaults::new(NodeId(1))), clock: Arc::default() }
     }
 
     fn list(text: &str) -> FaultList {
-        FaultList::parse(text).expect("good")
+        FaultList::parse(text).expect("a valid fault list")
     }
 
-    /// The file says which steps wait, as long as it does; a step that nobody knows changes nothing and is reported.
+    /// An unknown step name is reported as an error and changes nothing.
     #[tokio::test(start_paused = true)]
-    async fn steps_wait_while_the_file_says_so() {
-        let house = House::new();
-        assert!(house.read("hold = [\"copy\", \"done\"]"));
-        assert_eq!(house.held(), [true, false, true, false]);
-        assert!(!house.read("hold = [\"copy\", \"dine\"]"));
-        assert_eq!(house.held(), [true, false, true, false]);
-        assert!(house.read("hold = [\"page\", \"clean\"]"));
-        assert_eq!(house.held(), [false, true, false, true]);
-        assert!(house.read(""));
-        assert_eq!(house.held(), [false; 4]);
+    async fn steps_are_paused_while_listed_in_the_file() {
+        let fixture = FaultFixture::new();
+        assert!(fixture.write_and_reload("hold = [\"copy\", \"done\"]"));
+        assert_eq!(fixture.held(), [true, false, true, false]);
+        assert!(!fixture.write_and_reload("hold = [\"copy\", \"dine\"]"));
+        assert_eq!(fixture.held(), [true, false, true, false]);
+        assert!(fixture.write_and_reload("hold = [\"page\", \"clean\"]"));
+        assert_eq!(fixture.held(), [false, true, false, true]);
+        assert!(fixture.write_and_reload(""));
+        assert_eq!(fixture.held(), [false; 4]);
     }
 
-    /// The file says how much is free, as long as it is there; nonsense changes nothing and is reported.
+    /// An invalid file is reported as an error and changes nothing.
     #[tokio::test(start_paused = true)]
-    async fn free_space_is_what_the_file_says() {
-        let house = House::new();
-        for (text, free_bytes, is_obeyed) in [
+    async fn free_space_is_overridden_while_set_in_the_file() {
+        let fixture = FaultFixture::new();
+        for (text, free_bytes, is_applied) in [
             ("free_bytes = 7", 7, true),
             ("free_bytes = -7", 7, false),
             ("fre_bytes = 8", 7, false),
             ("", 100, true),
             ("free_bytes = 0", 0, true),
         ] {
-            assert_eq!(house.read(text), is_obeyed, "{text}");
-            assert_eq!(house.free_bytes(), free_bytes, "{text}");
+            assert_eq!(fixture.write_and_reload(text), is_applied, "{text}");
+            assert_eq!(fixture.free_bytes(), free_bytes, "{text}");
         }
-        fs::remove_file(house.file()).expect("there");
-        house.standing.read().expect("nothing is commanded");
-        assert_eq!(house.free_bytes(), 100);
-        assert_eq!(house.store.room().expect("told").total_bytes, 1000);
+        fs::remove_file(fixture.file()).expect("the file exists");
+        fixture.active.reload().expect("a missing file is valid");
+        assert_eq!(fixture.free_bytes(), 100);
+        assert_eq!(fixture.store.capacity().expect("disk space is known").total_bytes, 1000);
     }
 
-    /// What is commanded is in force when the command returns, stands in the file, and is found there by the next start; the
-    /// command of nothing leaves no file.
+    /// A new list is active when `set` returns and is loaded again after a restart. An empty list
+    /// removes the file.
     #[tokio::test(start_paused = true)]
-    async fn a_command_is_in_force_and_is_kept() {
-        let house = House::new();
-        let commanded = list("free_bytes = 7");
-        house.standing.command(commanded.clone()).expect("can be borne");
-        assert_eq!(house.free_bytes(), 7);
-        assert_eq!(house.standing.report(), FaultsReport { list: commanded, wall_ms: 1000 });
-        let seams = seams(Faults::new());
-        let again = StandingFaults::open(house.file(), house.clock.clone(), seams);
-        let again = again.expect("written");
-        assert_eq!(again.report(), house.standing.report());
-        house.standing.command(FaultList::default()).expect("can be borne");
-        assert_eq!(house.free_bytes(), 100);
-        assert_eq!(fs::read_dir(house.folder.path()).expect("there").count(), 0);
+    async fn set_applies_and_persists_the_fault_list() {
+        let fixture = FaultFixture::new();
+        let configured = list("free_bytes = 7");
+        fixture.active.set(configured.clone()).expect("a valid fault list");
+        assert_eq!(fixture.free_bytes(), 7);
+        assert_eq!(fixture.active.report(), FaultsReport { list: configured, wall_ms: 1000 });
+        let injectors = new_injectors(StoreFaults::new());
+        let reopened = ActiveFaults::open(fixture.file(), fixture.clock.clone(), injectors);
+        let reopened = reopened.expect("the persisted list is valid");
+        assert_eq!(reopened.report(), fixture.active.report());
+        fixture.active.set(FaultList::default()).expect("a valid fault list");
+        assert_eq!(fixture.free_bytes(), 100);
+        assert_eq!(fs::read_dir(fixture.dir.path()).expect("the directory exists").count(), 0);
     }
 
-    /// The clock is off as long as the list says so, and faults keep their times by the true one all the same.
+    /// Fault schedules still use the real clock.
     #[tokio::test(start_paused = true)]
-    async fn a_clock_is_off_while_the_list_says_so() {
-        let house = House::new();
-        let off = || {
-            let (shown, right) = (house.skewed.wall_ms(), SystemClock.wall_ms());
-            shown.abs_diff(right) > 3_000_000 // less than an hour, for a machine that is set meanwhile
+    async fn clock_is_skewed_while_the_fault_is_listed() {
+        let fixture = FaultFixture::new();
+        let is_skewed = || {
+            let (skewed_ms, real_ms) = (fixture.skewed.wall_ms(), SystemClock.wall_ms());
+            // Less than an hour, in case the system clock is adjusted meanwhile.
+            skewed_ms.abs_diff(real_ms) > 3_000_000
         };
-        assert!(!off());
+        assert!(!is_skewed());
         for ahead in ["3600000", "-3600000"] {
-            house.standing.command(list(&format!("[clock]\nahead_ms = {ahead}"))).expect("borne");
-            assert!(off(), "{ahead}");
-            assert_eq!(house.standing.report().wall_ms, 1000);
+            fixture
+                .active
+                .set(list(&format!("[clock]\nahead_ms = {ahead}")))
+                .expect("a valid fault list");
+            assert!(is_skewed(), "{ahead}");
+            assert_eq!(fixture.active.report().wall_ms, 1000);
         }
-        house.standing.command(FaultList::default()).expect("borne");
-        assert!(!off());
+        fixture.active.set(FaultList::default()).expect("a valid fault list");
+        assert!(!is_skewed());
     }
 
-    /// A fault with times begins and ends by the clock, though nobody commands anything.
     #[tokio::test(start_paused = true)]
-    async fn times_are_kept_by_the_node() {
-        let house = House::new();
-        let when = Some(When { from_ms: 2000, until_ms: Some(3000), every_ms: None });
-        let commanded = FaultList { free_bytes_when: when, ..list("free_bytes = 7") };
-        house.standing.command(commanded).expect("can be borne");
-        let following = tokio::spawn({
-            let standing = house.standing.clone();
-            async move { standing.follow().await }
+    async fn scheduled_fault_starts_and_ends_without_a_request() {
+        let fixture = FaultFixture::new();
+        let when = Some(FaultWindow { from_ms: 2000, until_ms: Some(3000), every_ms: None });
+        let configured = FaultList { free_bytes_when: when, ..list("free_bytes = 7") };
+        fixture.active.set(configured).expect("a valid fault list");
+        let poller = tokio::spawn({
+            let active = fixture.active.clone();
+            async move { active.poll_file().await }
         });
-        let mut seen = Vec::new();
+        let mut samples = Vec::new();
         for _ in 0..5 {
-            seen.push(house.free_bytes());
+            samples.push(fixture.free_bytes());
             tokio::time::sleep(Duration::from_millis(600)).await;
         }
-        following.abort();
-        assert_eq!(seen, [100, 100, 7, 7, 100]);
+        poller.abort();
+        assert_eq!(samples, [100, 100, 7, 7, 100]);
     }
 
-    /// What cannot be borne is refused with its reason and changes nothing, whichever way it comes.
+    /// Applies both to a request and to the file.
     #[tokio::test(start_paused = true)]
-    async fn what_cannot_be_borne_is_refused() {
-        let house = House::new();
-        house.standing.command(list("free_bytes = 7")).expect("can be borne");
-        let nonsense = FaultList {
+    async fn invalid_fault_list_is_rejected_and_changes_nothing() {
+        let fixture = FaultFixture::new();
+        fixture.active.set(list("free_bytes = 7")).expect("a valid fault list");
+        let invalid = FaultList {
             clock: Some(ClockFault { ahead_ms: 0, when: None }),
             ..FaultList::default()
         };
-        let failure = house.standing.command(nonsense).expect_err("refused");
+        let failure = fixture.active.set(invalid).expect_err("refused");
         assert_eq!(failure.code, ErrorCode::BadFaults);
-        assert!(failure.detail.contains("not 0"), "{}", failure.detail);
-        assert!(!house.read("[certificate]\nexpired = true"));
-        assert_eq!(house.standing.report().list, list("free_bytes = 7"));
-        assert_eq!(house.free_bytes(), 7);
+        assert!(failure.detail.contains("must be nonzero"), "{}", failure.detail);
+        assert!(!fixture.write_and_reload("[certificate]\nexpired = true"));
+        assert_eq!(fixture.active.report().list, list("free_bytes = 7"));
+        assert_eq!(fixture.free_bytes(), 7);
     }
 }

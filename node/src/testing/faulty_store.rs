@@ -1,22 +1,25 @@
-//! Fault injection in storage: a store that fails, blocks or slows down on command.
+//! Storage fault injection: a store that fails, blocks or slows down on demand.
 //!
-//! A [`FaultyStore`] stands in front of a real store and passes everything on until [`Faults`] say otherwise. Whoever
-//! commands holds the `Faults`: a node that was started with `--allow-faults`, or a test. They may change at any time and
-//! from any thread.
+//! A [`FaultyStore`] wraps a real store and delegates every call to it unless its [`StoreFaults`]
+//! specify otherwise. The `StoreFaults` are controlled by a test, or by a node that was started
+//! with `--allow-faults`. They may change at any time and from any thread.
 //!
-//! **What counts.** Writes ([`Store::apply`]) and syncs are counted from 1, beginning with this start. A commit is one
-//! write and then one sync, however many requests it carries, so the N-th of either belongs to the N-th commit. The first
-//! commit of a node is its start's own (`begin` in `node.rs`): a node whose first write or sync fails never serves anybody.
+//! **Numbering.** Writes ([`Store::apply`]) and syncs are numbered from 1 at each start. A commit
+//! is one write followed by one sync, however many requests it contains, so the Nth write and the
+//! Nth sync belong to the Nth commit. A node's first commit is part of startup (see `node.rs`), so
+//! a node whose first write or sync fails never serves requests.
 //!
-//! **What happens.** A write that fails on command leaves nothing behind; what was applied before a sync that fails stays
-//! visible and may or may not outlive the process. From then on the disk stays broken: every write and sync fails. Reads
-//! go on.
+//! **Failures.** A failed write has no effect. Data applied before a failed sync stays visible and
+//! may or may not survive a restart. After the first failure every write and sync fails, while
+//! reads continue to work.
 //!
-//! **A slow disk.** Each sync takes so much longer, in the thread that syncs, which is the writer's of `commit` and no other:
-//! reads and all that is answered without a disk go on as fast as before. A disk that is healed meanwhile is fast at once.
+//! **Slow disk.** Each sync is delayed on the thread that calls it, which is only the writer thread
+//! of `commit`. Reads and requests that do not need the disk are unaffected. Removing the fault
+//! also ends a delay that is in progress.
 //!
-//! **What is not simulated here.** The engine has threads of its own that write out and merge tables. Their errors arise below this
-//! seam, and it reports them with a later write or sync. Its own tests have a file system that refuses at any step.
+//! **Not simulated.** The engine flushes and compacts SSTables on its own threads. Their errors
+//! occur below this wrapper and are reported by a later write or sync. The engine's own tests use a
+//! file system that can fail at any step.
 
 use std::{
     collections::BTreeSet,
@@ -31,148 +34,153 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 
-pub use atoll_wire::faults::Step;
+pub use atoll_wire::faults::MoveStep;
 use bytes::Bytes;
 
 use crate::storage::{
-    Damage, Page, ReadError, Room, Snapshot, Space, Store, StoreError, Verified, Write,
+    DiskCapacity, Keyspace, RowWrite, Store, StoreDamage, StoreError, StorePage, StoreReadError,
+    StoreSnapshot, VerifyProgress,
 };
 
-/// A store with [`Faults`].
+/// A store wrapper that injects [`StoreFaults`].
 pub struct FaultyStore {
     store: Arc<dyn Store>,
-    faults: Arc<Faults>,
+    faults: Arc<StoreFaults>,
 }
 
-/// What shall go wrong, and how often it could have.
+/// The storage faults to inject, and counters of the operations attempted so far.
 #[derive(Debug, Default)]
-pub struct Faults {
-    writes: Counted,
-    syncs: Counted,
-    /// The error that broke the disk.
+pub struct StoreFaults {
+    writes: OperationCounter,
+    syncs: OperationCounter,
+    /// The injected error that made the disk fail.
     broken: OnceLock<StoreError>,
     free_bytes: Mutex<Option<u64>>,
-    held: Mutex<BTreeSet<Step>>,
-    slow: Mutex<Duration>,
-    slow_changed: Condvar,
+    held: Mutex<BTreeSet<MoveStep>>,
+    sync_delay: Mutex<Duration>,
+    sync_delay_changed: Condvar,
 }
 
-/// What can fail.
+/// A store operation that can be made to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum StoreOperation {
     /// [`Store::apply`].
     Write,
     /// [`Store::sync`].
     Sync,
 }
 
-impl Faults {
-    /// None.
-    pub fn new() -> Arc<Faults> {
+impl StoreFaults {
+    /// Creates an instance with no faults.
+    pub fn new() -> Arc<StoreFaults> {
         Arc::default()
     }
 
-    /// The deed of this number, counted from 1, fails, and so does everything after it.
-    pub fn fail(&self, deed: Deed, number: NonZeroU64) {
-        self.counted(deed).fails_at.store(number.get(), Ordering::Relaxed);
+    /// Makes the operation with this number (counted from 1) fail, along with all later writes and
+    /// syncs.
+    pub fn fail(&self, operation: StoreOperation, number: NonZeroU64) {
+        self.counter(operation).fails_at.store(number.get(), Ordering::Relaxed);
     }
 
-    /// The next one fails.
-    pub fn fail_next(&self, deed: Deed) {
-        let next = self.count(deed).saturating_add(1);
-        self.fail(deed, NonZeroU64::new(next).expect("one more than something"));
+    /// Makes the next operation of this type fail.
+    pub fn fail_next(&self, operation: StoreOperation) {
+        let next = self.count(operation).saturating_add(1);
+        self.fail(operation, NonZeroU64::new(next).expect("at least 1"));
     }
 
-    /// How often it was tried.
-    pub fn count(&self, deed: Deed) -> u64 {
-        self.counted(deed).tried.load(Ordering::Relaxed)
+    /// Returns the number of times the operation was attempted.
+    pub fn count(&self, operation: StoreOperation) -> u64 {
+        self.counter(operation).attempts.load(Ordering::Relaxed)
     }
 
-    /// The error that broke the disk, if one has.
+    /// Returns the injected error, if the disk has failed.
     pub fn broken(&self) -> Option<StoreError> {
         self.broken.get().cloned()
     }
 
-    /// So many bytes are free, whatever the file system says; `None`: what it says.
-    pub fn pretend_free(&self, bytes: Option<u64>) {
+    /// Overrides the reported free space in bytes. `None` restores the file system's value.
+    pub fn set_free_bytes(&self, bytes: Option<u64>) {
         *self.free_bytes.lock() = bytes;
     }
 
-    /// Each sync takes so much longer; zero: as long as it takes.
-    pub fn slow(&self, by: Duration) {
-        *self.slow.lock() = by;
-        self.slow_changed.notify_all();
+    /// Adds a delay to each sync. Zero removes it.
+    pub fn set_sync_delay(&self, delay: Duration) {
+        *self.sync_delay.lock() = delay;
+        self.sync_delay_changed.notify_all();
     }
 
-    /// Takes the time that a slow disk takes, or until it is another one.
-    fn linger(&self) {
-        let mut slow = self.slow.lock();
-        let by = *slow;
-        let same = |now: &mut Duration| *now == by;
-        if !by.is_zero() {
-            self.slow_changed.wait_while_for(&mut slow, same, by);
+    /// Sleeps for the sync delay, or until the delay is changed.
+    fn delay_sync(&self) {
+        let mut guard = self.sync_delay.lock();
+        let delay = *guard;
+        let is_unchanged = |current: &mut Duration| *current == delay;
+        if !delay.is_zero() {
+            self.sync_delay_changed.wait_while_for(&mut guard, is_unchanged, delay);
         }
     }
 
-    /// These steps wait until told otherwise.
-    pub fn hold(&self, steps: impl IntoIterator<Item = Step>) {
+    /// Pauses these steps until the next call.
+    pub fn hold(&self, steps: impl IntoIterator<Item = MoveStep>) {
         *self.held.lock() = steps.into_iter().collect();
     }
 
-    /// Whether a step waits.
-    pub fn holds(&self, step: Step) -> bool {
+    /// Returns true if the step is paused.
+    pub fn holds(&self, step: MoveStep) -> bool {
         self.held.lock().contains(&step)
     }
 
-    /// Counts one more try of a deed, and fails it if that was commanded or the disk is broken.
-    fn meet(&self, deed: Deed) -> Result<(), StoreError> {
-        let counted = self.counted(deed);
-        let number = counted.tried.fetch_add(1, Ordering::Relaxed) + 1;
-        if number == counted.fails_at.load(Ordering::Relaxed) {
-            let _ = self.broken.set(StoreError(format!("{deed} {number} failed, on command")));
+    /// Counts one attempt of an operation, and fails it if it is scheduled to fail or the disk has
+    /// already failed.
+    fn record_attempt(&self, operation: StoreOperation) -> Result<(), StoreError> {
+        let counter = self.counter(operation);
+        let number = counter.attempts.fetch_add(1, Ordering::Relaxed) + 1;
+        if number == counter.fails_at.load(Ordering::Relaxed) {
+            let _ = self
+                .broken
+                .set(StoreError(format!("{operation} {number} failed (injected fault)")));
         }
         self.broken.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    fn counted(&self, deed: Deed) -> &Counted {
-        match deed {
-            Deed::Write => &self.writes,
-            Deed::Sync => &self.syncs,
+    fn counter(&self, operation: StoreOperation) -> &OperationCounter {
+        match operation {
+            StoreOperation::Write => &self.writes,
+            StoreOperation::Sync => &self.syncs,
         }
     }
 }
 
 #[derive(Debug, Default)]
-struct Counted {
-    tried: AtomicU64,
-    /// 0: never.
+struct OperationCounter {
+    attempts: AtomicU64,
+    /// The number of the attempt that fails, or 0 for none.
     fails_at: AtomicU64,
 }
 
-impl fmt::Display for Deed {
+impl fmt::Display for StoreOperation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Deed::Write => "write",
-            Deed::Sync => "fsync",
+            StoreOperation::Write => "write",
+            StoreOperation::Sync => "fsync",
         })
     }
 }
 
 impl FaultyStore {
-    /// A store that obeys these faults.
-    pub fn new(store: Arc<dyn Store>, faults: Arc<Faults>) -> Self {
+    /// Wraps `store` so that it injects `faults`.
+    pub fn new(store: Arc<dyn Store>, faults: Arc<StoreFaults>) -> Self {
         FaultyStore { store, faults }
     }
 }
 
 impl Store for FaultyStore {
-    fn get(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.store.get(space, row)
     }
 
     fn scan(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
@@ -180,21 +188,21 @@ impl Store for FaultyStore {
         self.store.scan(space, prefix, after, limit)
     }
 
-    fn read(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, ReadError> {
+    fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
         self.store.read(space, row)
     }
 
     fn read_page(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
-    ) -> Result<Page, StoreError> {
+    ) -> Result<StorePage, StoreError> {
         self.store.read_page(space, prefix, after, limit)
     }
 
-    fn damage(&self) -> Vec<Damage> {
+    fn damage(&self) -> Vec<StoreDamage> {
         self.store.damage()
     }
 
@@ -206,18 +214,18 @@ impl Store for FaultyStore {
         self.store.resolve_damage(ids)
     }
 
-    fn verify(&self, budget_bytes: u64) -> Result<Verified, StoreError> {
+    fn verify(&self, budget_bytes: u64) -> Result<VerifyProgress, StoreError> {
         self.store.verify(budget_bytes)
     }
 
-    fn apply(&self, writes: &[Write]) -> Result<(), StoreError> {
-        self.faults.meet(Deed::Write)?;
+    fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
+        self.faults.record_attempt(StoreOperation::Write)?;
         self.store.apply(writes)
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.faults.linger();
-        self.faults.meet(Deed::Sync)?;
+        self.faults.delay_sync();
+        self.faults.record_attempt(StoreOperation::Sync)?;
         self.store.sync()
     }
 
@@ -225,7 +233,7 @@ impl Store for FaultyStore {
         self.store.lost()
     }
 
-    fn rows(&self, space: Space) -> u64 {
+    fn rows(&self, space: Keyspace) -> u64 {
         self.store.rows(space)
     }
 
@@ -233,17 +241,17 @@ impl Store for FaultyStore {
         self.store.disk_bytes()
     }
 
-    fn room(&self) -> Option<Room> {
-        let room = self.store.room()?;
-        let pretended = *self.faults.free_bytes.lock();
-        Some(Room { free_bytes: pretended.unwrap_or(room.free_bytes), ..room })
+    fn capacity(&self) -> Option<DiskCapacity> {
+        let capacity = self.store.capacity()?;
+        let override_bytes = *self.faults.free_bytes.lock();
+        Some(DiskCapacity { free_bytes: override_bytes.unwrap_or(capacity.free_bytes), ..capacity })
     }
 
     fn reclaim(&self) {
         self.store.reclaim();
     }
 
-    fn snapshot(&self) -> Arc<dyn Snapshot> {
+    fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
         self.store.snapshot()
     }
 }

@@ -1,4 +1,5 @@
-//! What a node's certificate is worth when the view does not know its owner: removed nodes, invited ones, and strangers.
+//! Authorization of node certificates that do not belong to a member: removed, invited and unknown
+//! nodes.
 
 use std::{
     sync::{
@@ -8,56 +9,56 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::{Actor, COUNTER_MAX, Event, State};
+use atoll_antientropy::{Actor, COUNTER_MAX, CrdtState, DotEvent};
 use atoll_node::Clock as _;
-use atoll_ring::{ClusterId, Command, Epoch, NodeId};
-use atoll_transport::{Answer, Caller, Handler, Holder};
+use atoll_ring::{ClusterId, Epoch, MembershipCommand, NodeId};
+use atoll_transport::{Caller, CertificateHolder, Handler, HandlerReply};
 use atoll_wire::{
-    Ack, BucketsQuery, Envelope, ErrorCode, Failure, Fetch, Lane, Raft, Replicate, Reply, Request,
-    Role, Roles, ViewQuery,
+    AckLevel, BucketsQuery, Channel, Envelope, ErrorCode, Failure, FetchRequest, RaftRequest,
+    ReplicateRequest, Reply, Request, Role, Roles, ViewQuery,
 };
 use bytes::Bytes;
 
-use crate::cluster::{Cluster, DEFAULT, blind, values, w};
+use crate::cluster::{DEFAULT, TestCluster, blind, values, w};
 
 const KEY: &str = "k";
 const REMOVED: NodeId = NodeId(71);
 const INVITED: NodeId = NodeId(72);
-const STRANGER: NodeId = NodeId(73);
+const UNKNOWN_NODE: NodeId = NodeId(73);
 
-/// Invites one node whose time is over, and another one.
-async fn invite(cluster: &Cluster, via: NodeId) {
+/// Creates one expired invitation and one valid one.
+async fn invite(cluster: &TestCluster, via: NodeId) {
     let wall_ms = cluster.clock(via).wall_ms();
     for (node, expires_ms) in [(REMOVED, 1), (INVITED, wall_ms + 60_000)] {
         let invitation = [u8::try_from(node.0).expect("small"); 16];
-        let command = Command::Invite { invitation, node, expires_ms };
-        cluster.log.port(via).propose(command).await.expect("a new id");
+        let command = MembershipCommand::Invite { invitation, node, expires_ms };
+        cluster.log.handle_for(via).propose(command).await.expect("a new id");
     }
     cluster.settle().await;
     assert!(cluster.node(via).view().removed_since(REMOVED).is_some());
 }
 
-fn envelope(cluster: &Cluster, epoch: Epoch) -> Envelope {
+fn envelope(cluster: &TestCluster, epoch: Epoch) -> Envelope {
     let bucket = cluster.bucket();
-    Envelope { epoch, left_ms: 1000, operation: 1, bucket, trace: false, role: Role::Node }
+    Envelope { epoch, remaining_ms: 1000, operation: 1, bucket, trace: false, role: Role::Node }
 }
 
-pub async fn ask(
-    cluster: &Cluster,
-    at: NodeId,
+pub async fn send_as_node(
+    cluster: &TestCluster,
+    to: NodeId,
     from: Option<NodeId>,
     request: Request,
 ) -> Result<Reply, Failure> {
-    let node = cluster.node(at).clone();
+    let node = cluster.node(to).clone();
     let envelope = envelope(cluster, node.view().epoch());
     let caller = Caller {
-        holder: Holder::named("node", Roles::of(&[Role::Node])),
+        holder: CertificateHolder::named("node", Roles::new(&[Role::Node])),
         node: from,
         address: None,
     };
     let reply = match node.handle(caller, envelope, request) {
-        Answer::Now(reply) => reply,
-        Answer::Later(reply) => reply.await,
+        HandlerReply::Ready(reply) => reply,
+        HandlerReply::Deferred(reply) => reply.await,
     };
     match reply {
         Reply::Failed(failure) => Err(*failure),
@@ -65,79 +66,85 @@ pub async fn ask(
     }
 }
 
-/// A removed node read, wrote and deleted everybody's data if its hello left out its name, and so did whoever had a join file that
-/// was never used. Now a certificate is worth what the view says of its owner.
+/// Regression test: a removed node could read, write and delete all data by omitting its name from
+/// its hello, and so could the holder of an unused join file. A certificate now grants only the
+/// access that the view gives its node.
 #[tokio::test(start_paused = true)]
-async fn a_certificate_alone_opens_nothing() {
-    let cluster = Cluster::start(3).await;
+async fn node_certificate_without_membership_grants_no_access() {
+    let cluster = TestCluster::start(3).await;
     let owner = cluster.owners(KEY)[0];
     cluster.put(owner, KEY, "v", &blind(), &w(3)).await.expect("all are up");
-    cluster.log.lead(Some(owner));
+    cluster.log.set_leader(Some(owner));
     invite(&cluster, owner).await;
 
     let key = Bytes::from_static(KEY.as_bytes());
-    let forged = Event::alone(Actor { node: owner.0, incarnation: 0 }, u64::MAX);
-    let tombstone = State::delete(cluster.state(owner, KEY).expect("stored").context(), forged);
+    let forged = DotEvent::single(Actor { node: owner.0, incarnation: 0 }, u64::MAX);
+    let tombstone = CrdtState::delete(cluster.state(owner, KEY).expect("stored").context(), forged);
     let requests = || {
         let state = tombstone.encode().into();
         [
-            Request::Replicate(Replicate {
+            Request::Replicate(ReplicateRequest {
                 key: key.clone(),
-                ack: Ack::Durable,
+                ack: AckLevel::Durable,
                 hint_for: None,
                 event: None,
-                floor: Default::default(),
+                watermark: Default::default(),
                 state,
             }),
-            Request::Fetch(Fetch {
+            Request::Fetch(FetchRequest {
                 key: key.clone(),
                 hints: false,
                 durable: false,
                 bytes_max: 0,
-                held: None,
+                known_digest: None,
                 ballot: None,
             }),
-            Request::Raft(Raft { message: Bytes::from_static(&[1, 0, 0]) }),
-            Request::Buckets(BucketsQuery { have: 0 }),
+            Request::Raft(RaftRequest { message: Bytes::from_static(&[1, 0, 0]) }),
+            Request::Buckets(BucketsQuery { known_digest: 0 }),
         ]
     };
-    for from in [None, Some(REMOVED), Some(INVITED), Some(STRANGER)] {
+    for from in [None, Some(REMOVED), Some(INVITED), Some(UNKNOWN_NODE)] {
         for request in requests() {
-            let refusal = ask(&cluster, owner, from, request).await.expect_err("refused");
+            let refusal = send_as_node(&cluster, owner, from, request).await.expect_err("refused");
             let expected =
                 if from == Some(REMOVED) { ErrorCode::Removed } else { ErrorCode::NotPermitted };
             assert_eq!(refusal.code, expected, "{from:?}: {refusal:?}");
         }
-        let sees_view = ask(&cluster, owner, from, Request::View(ViewQuery { have: 0 })).await;
+        let sees_view =
+            send_as_node(&cluster, owner, from, Request::View(ViewQuery { known_epoch: 0 })).await;
         assert_eq!(sees_view.is_ok(), [Some(REMOVED), Some(INVITED)].contains(&from), "{from:?}");
     }
     let found = cluster.get(owner, KEY, &DEFAULT).await.expect("all are up");
     assert_eq!(values(&found), ["v"]);
 
     tokio::time::sleep(Duration::from_secs(61)).await;
-    let late = ask(&cluster, owner, Some(INVITED), Request::View(ViewQuery { have: 0 })).await;
-    assert_eq!(late.expect_err("its time is over").code, ErrorCode::NotPermitted);
+    let late =
+        send_as_node(&cluster, owner, Some(INVITED), Request::View(ViewQuery { known_epoch: 0 }))
+            .await;
+    assert_eq!(late.expect_err("the invitation has expired").code, ErrorCode::NotPermitted);
 }
 
-/// A forged tombstone with the greatest counter stopped one coordinator after the other, each at its next put, also after a restart.
-/// Now it is not read. A great one that could be true costs its victim an incarnation, and nobody else anything.
+/// Regression test: a forged tombstone with the maximum counter stopped each coordinator at its
+/// next put, even after a restart. Such a counter is now rejected. A large but plausible one forces
+/// the victim to take a new incarnation and affects no other node.
 #[tokio::test(start_paused = true)]
-async fn a_forged_dot_stops_nobody() {
-    let mut cluster = Cluster::start(3).await;
+async fn forged_dot_does_not_stop_coordinators() {
+    let mut cluster = TestCluster::start(3).await;
     let (victim, forger) = (cluster.owners(KEY)[0], cluster.owners(KEY)[1]);
     cluster.put(victim, KEY, "v", &blind(), &w(3)).await.expect("all are up");
     let key = Bytes::from_static(KEY.as_bytes());
-    for (counter, is_read) in [(u64::MAX, false), (COUNTER_MAX + 1, false), (COUNTER_MAX, true)] {
+    for (counter, is_accepted) in [(u64::MAX, false), (COUNTER_MAX + 1, false), (COUNTER_MAX, true)]
+    {
         let incarnation = cluster.status(victim).await.incarnation;
-        let event = Event::alone(Actor { node: victim.0, incarnation }, counter);
+        let event = DotEvent::single(Actor { node: victim.0, incarnation }, counter);
         let context = cluster.state(victim, KEY).expect("stored").context().clone();
-        let state = State::delete(&context, event).encode().into();
-        let forged = Replicate::durably(key.clone(), state);
-        let answer = ask(&cluster, victim, Some(forger), Request::Replicate(forged)).await;
-        assert_eq!(answer.is_ok(), is_read, "{counter}: {answer:?}");
+        let state = CrdtState::delete(&context, event).encode().into();
+        let forged = ReplicateRequest::durable(key.clone(), state);
+        let answer = send_as_node(&cluster, victim, Some(forger), Request::Replicate(forged)).await;
+        assert_eq!(answer.is_ok(), is_accepted, "{counter}: {answer:?}");
         for round in 0..2 {
             for via in cluster.up() {
-                cluster.put(via, KEY, "new", &blind(), &w(3)).await.expect("it goes on");
+                cluster.put(via, KEY, "new", &blind(), &w(3)).await.expect("writes continue");
             }
             if round == 0 {
                 cluster.crash(victim);
@@ -148,12 +155,12 @@ async fn a_forged_dot_stops_nobody() {
     }
 }
 
-/// Somebody whom no view names, who speaks of a new one and counts who asks for it.
-struct Pretender(AtomicUsize);
+/// A node outside the view that advertises a newer epoch and counts the requests for its view.
+struct Impostor(AtomicUsize);
 
-impl Handler for Pretender {
+impl Handler for Impostor {
     fn node(&self) -> NodeId {
-        STRANGER
+        UNKNOWN_NODE
     }
 
     fn cluster(&self) -> ClusterId {
@@ -164,38 +171,41 @@ impl Handler for Pretender {
         Epoch(1000)
     }
 
-    fn handle(self: Arc<Self>, _: Caller, _: Envelope, request: Request) -> Answer {
+    fn handle(self: Arc<Self>, _: Caller, _: Envelope, request: Request) -> HandlerReply {
         if matches!(request, Request::View(_)) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
-        Answer::Now(Reply::Failed(Box::new(Failure::refused(ErrorCode::Malformed, "no view"))))
+        HandlerReply::Ready(Reply::Failed(Box::new(Failure::refused(
+            ErrorCode::Malformed,
+            "no view",
+        ))))
     }
 }
 
-/// A stranger could give a node any view. It is asked for one only if no member was within reach for a while: then the node was
-/// away while all of them were replaced.
+/// An unknown peer could supply an arbitrary view. A node requests one only if no member has been
+/// reachable for a while, because all members may have been replaced while it was down.
 #[tokio::test(start_paused = true)]
-async fn only_a_stranded_node_asks_strangers_for_a_view() {
-    let cluster = Cluster::start(3).await;
+async fn only_an_isolated_node_fetches_views_from_unknown_peers() {
+    let cluster = TestCluster::start(3).await;
     let node = cluster.up()[0];
-    let pretender = Arc::new(Pretender(AtomicUsize::new(0)));
-    cluster.network.plug(pretender.clone());
-    let port = cluster.network.port(STRANGER);
-    let speak = async || {
+    let impostor = Arc::new(Impostor(AtomicUsize::new(0)));
+    cluster.network.plug(impostor.clone());
+    let port = cluster.network.port(UNKNOWN_NODE);
+    let advertise_epoch = async || {
         for _ in 0..20 {
             let envelope = envelope(&cluster, Epoch(1000));
-            let asked = Request::Buckets(BucketsQuery { have: 0 });
-            let answer = port.call(node, Lane::Control, envelope, asked).await;
+            let request = Request::Buckets(BucketsQuery { known_digest: 0 });
+            let answer = port.call(node, Channel::Control, envelope, request).await;
             assert!(matches!(answer, Ok((_, Reply::Failed(_)))), "{answer:?}");
         }
     };
-    speak().await;
-    assert_eq!(pretender.0.load(Ordering::Relaxed), 0, "members are there");
+    advertise_epoch().await;
+    assert_eq!(impostor.0.load(Ordering::Relaxed), 0, "members are reachable");
     cluster
         .up()
         .into_iter()
         .filter(|other| *other != node)
         .for_each(|other| cluster.isolate(other));
-    speak().await;
-    assert!(pretender.0.load(Ordering::Relaxed) > 0, "nobody else is left to ask");
+    advertise_epoch().await;
+    assert!(impostor.0.load(Ordering::Relaxed) > 0, "no member is reachable");
 }

@@ -1,4 +1,4 @@
-//! A backup of a whole cluster is a consistent cut, and a restore brings that state back.
+//! A backup of an entire cluster is a consistent cut, and a restore recreates that state.
 
 use std::{cell::Cell, fs, path::Path, sync::Arc, time::Duration};
 
@@ -6,19 +6,19 @@ use atoll_antientropy::Kind;
 use atoll_node::{
     NodeConfig,
     backup::{
-        cut::{BackupError, Cut, Nodes},
-        restore::{Extent, Restore},
-        set::{About, BackupSet, MANIFEST, NewSet},
-        verify::{Files, verify},
+        cut::{BackupError, BackupTransport, ConsistentCut},
+        restore::{RestorePlan, RestoreScope},
+        set::{BackupMetadata, BackupSet, BackupSetWriter, MANIFEST},
+        verify::{FileSelection, verify},
     },
     membership::seeded::SeededLog,
-    storage::{Space, Store as _, Write, engine::EngineStore, meta, rows},
+    storage::{Keyspace, RowWrite, Store as _, engine::EngineStore, meta, rows},
 };
-use atoll_paxos::Condition;
-use atoll_ring::{Command, Entry, Epoch, NodeId, View};
+use atoll_paxos::ChangeCondition;
+use atoll_ring::{Epoch, MembershipCommand, MembershipEntry, NodeId, View};
 use atoll_wire::{
-    Backup, BackupPage, BackupStep, BucketChange, Change, ErrorCode, Failure, RepairRun, Reply,
-    Request, bucket::Creation,
+    BackupPage, BackupRequest, BackupStep, BucketChange, ErrorCode, Failure, RegistryChange,
+    RepairRun, Reply, Request, bucket::BucketSpec,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -26,19 +26,19 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::{
-    cluster::{Cluster, blind, r, values, w},
+    cluster::{TestCluster, blind, r, values, w},
     damaged_ranges::lose_keys,
-    strong::{N, Strong, put},
+    strong::{N, StrongBucket, put},
     transactions::{by, part},
 };
 
 /// A backup client that awaits `before` ahead of each request.
-struct Connection<'a, F> {
-    cluster: &'a Cluster,
+struct TestBackupClient<'a, F> {
+    cluster: &'a TestCluster,
     before: F,
 }
 
-impl<F: AsyncFn(NodeId, BackupStep)> Nodes for Connection<'_, F> {
+impl<F: AsyncFn(NodeId, BackupStep)> BackupTransport for TestBackupClient<'_, F> {
     type Error = Failure;
 
     fn view(&self) -> Arc<View> {
@@ -49,73 +49,73 @@ impl<F: AsyncFn(NodeId, BackupStep)> Nodes for Connection<'_, F> {
     async fn call(
         &self,
         node: NodeId,
-        request: Backup,
+        request: BackupRequest,
         limit: Duration,
     ) -> Result<BackupPage, Failure> {
         (self.before)(node, request.step).await;
         let limit_ms = u32::try_from(limit.as_millis()).expect("seconds");
-        let client = self.cluster.client().who_gives_up();
+        let client = self.cluster.client().tolerating_timeouts();
         match client.call(node, Request::Backup(request), limit_ms).await? {
             Reply::BackedUp(page) => Ok(page),
-            other => panic!("a backup was answered with {other:?}"),
+            other => panic!("unexpected reply to a backup: {other:?}"),
         }
     }
 }
 
-pub(crate) fn about() -> About {
-    About { testnet: None, taken: ("now".into(), 1) }
+pub(crate) fn about() -> BackupMetadata {
+    BackupMetadata { testnet: None, taken: ("now".into(), 1) }
 }
 
 async fn back_up_with(
-    cluster: &Cluster,
+    cluster: &TestCluster,
     without: &[NodeId],
     before: impl AsyncFn(NodeId, BackupStep),
 ) -> Result<TempDir, BackupError<Failure>> {
-    let (nodes, folder) = (Connection { cluster, before }, tempfile::tempdir().unwrap());
-    let set = NewSet::create(folder.path(), cluster.client().next_operation()).unwrap();
-    let cut = Cut::take(&nodes, set.backup, without, Duration::from_millis(500)).await?;
+    let (nodes, dir) = (TestBackupClient { cluster, before }, tempfile::tempdir().unwrap());
+    let set = BackupSetWriter::create(dir.path(), cluster.client().next_operation()).unwrap();
+    let cut = ConsistentCut::take(&nodes, set.backup, without, Duration::from_millis(500)).await?;
     let written = cut.write(&nodes, &set, about(), |_| ()).await;
-    assert_eq!(folder.path().join(MANIFEST).exists(), written.is_ok());
-    written.map(|_| folder)
+    assert_eq!(dir.path().join(MANIFEST).exists(), written.is_ok());
+    written.map(|_| dir)
 }
 
 pub(crate) async fn back_up(
-    cluster: &Cluster,
+    cluster: &TestCluster,
     without: &[NodeId],
 ) -> Result<TempDir, BackupError<Failure>> {
     back_up_with(cluster, without, async |_, _| ()).await
 }
 
 /// Restores a node into a real data directory, and returns all rows of its store.
-async fn restore_node(set: &BackupSet, node: NodeId) -> Vec<Write> {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, view) = (folder.path().join("node.toml"), set.folder().join("view.json"));
+async fn restore_node(set: &BackupSet, node: NodeId) -> Vec<RowWrite> {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, view) = (dir.path().join("node.toml"), set.dir().join("view.json"));
     let settings = format!(
         "format = 1\nnode = '{node}'\nlisten = '127.0.0.1:1'\ndata = 'data'\nview = {view:?}\n\
          secret = 'unused'\nca = 'unused'\ncertificate = 'unused'\nkey = 'unused'\n"
     );
     fs::write(&path, settings).unwrap();
     let config = NodeConfig::load(&path).unwrap();
-    Restore::plan(set, &config, Extent::WholeCluster).unwrap().run(|_| ()).await.unwrap();
+    RestorePlan::plan(set, &config, RestoreScope::Cluster).unwrap().run(|_| ()).await.unwrap();
     let store = EngineStore::open(&config.data.join("store")).unwrap();
     let writes = |space| {
         let rows = store.scan(space, b"", None, usize::MAX).unwrap().into_iter();
-        rows.map(move |(row, value)| Write { space, row, value: Some(value) })
+        rows.map(move |(row, value)| RowWrite { space, row, value: Some(value) })
     };
-    Space::ALL.into_iter().flat_map(writes).collect()
+    Keyspace::ALL.into_iter().flat_map(writes).collect()
 }
 
 /// Verifies a backup and replaces all disks with it. Nodes that are not in it start empty.
-async fn restore(cluster: &mut Cluster, backup: &Path) {
+async fn restore(cluster: &mut TestCluster, backup: &Path) {
     let set = BackupSet::open(backup).unwrap();
-    let problems = verify(&set, Files::All, |_, _| ()).problems;
+    let problems = verify(&set, FileSelection::All, |_, _| ()).problems;
     assert!(problems.is_empty(), "{problems:?}");
     let all: Vec<NodeId> = set.view().members().iter().map(|member| member.id).collect();
     all.iter().for_each(|node| cluster.wipe(*node));
     for node in set.nodes() {
         let writes = restore_node(&set, node).await;
         cluster.restore(node, &writes);
-        let stored = cluster.store(node).get(Space::Meta, rows::VIEW).unwrap().unwrap();
+        let stored = cluster.store(node).get(Keyspace::Meta, rows::VIEW).unwrap().unwrap();
         cluster.view =
             postcard::from_bytes::<View>(&meta::open(rows::VIEW, &stored).unwrap()).unwrap().into();
     }
@@ -124,17 +124,17 @@ async fn restore(cluster: &mut Cluster, backup: &Path) {
 }
 
 /// Accepts the loss of everything after the backup, and waits until strong keys are served.
-async fn recover(cluster: &mut Cluster) {
-    cluster.release_exchange();
+async fn recover(cluster: &mut TestCluster) {
+    cluster.enable_anti_entropy();
     cluster.settle().await;
     accept_loss(cluster).await;
     sleep(Duration::from_secs(120)).await;
 }
 
-async fn accept_loss(cluster: &Cluster) {
+async fn accept_loss(cluster: &TestCluster) {
     for node in cluster.up() {
         let accept = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
-        cluster.client().call(node, accept, 5000).await.expect("it is up");
+        cluster.client().call(node, accept, 5000).await.expect("the node is up");
     }
 }
 
@@ -143,20 +143,20 @@ async fn accept_loss(cluster: &Cluster) {
 #[tokio::test(start_paused = true)]
 async fn transfers_during_a_backup_add_up_after_the_restore() {
     const WORKERS: usize = 12;
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = TestCluster::start(5).await;
     cluster.crash(NodeId(5));
     cluster.boot_slow(NodeId(5), Duration::from_millis(200)).await;
     cluster.settle().await;
-    let bank = Strong::create(&cluster).await;
+    let bank = StrongBucket::create(&cluster).await;
     let account = |worker: usize, index: usize| format!("account/{worker}/{}", index % 3);
     let (acknowledged, is_over) = (vec![Cell::new(0); WORKERS], Cell::new(false));
     let work = async |worker: usize| {
         while !is_over.get() {
             let count = acknowledged[worker].get();
             let transfer = [
-                part(&account(worker, count), Condition::None, by(-1)),
-                part(&account(worker, count + 1), Condition::None, by(1)),
-                part(&format!("count/{worker}"), Condition::None, by(1)),
+                part(&account(worker, count), ChangeCondition::None, by(-1)),
+                part(&account(worker, count + 1), ChangeCondition::None, by(1)),
+                part(&format!("count/{worker}"), ChangeCondition::None, by(1)),
             ];
             bank.transact(N[worker % 4], &transfer).await.expect("no transfer fails");
             acknowledged[worker].set(count + 1);
@@ -191,12 +191,12 @@ async fn transfers_during_a_backup_add_up_after_the_restore() {
 /// form a majority that has never seen it.
 #[tokio::test(start_paused = true)]
 async fn majority_without_the_newest_copy_does_not_serve_an_older_one() {
-    let mut cluster = Cluster::start(3).await;
-    let bucket = Strong::create(&cluster).await;
-    bucket.done(N[0], "key", put("old")).await;
+    let mut cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    bucket.apply(N[0], "key", put("old")).await;
     cluster.isolate(N[1]);
     sleep(Duration::from_secs(10)).await;
-    bucket.done(N[0], "key", put("new")).await;
+    bucket.apply(N[0], "key", put("new")).await;
     let backup = back_up(&cluster, &[N[2]]).await.unwrap();
 
     cluster.heal();
@@ -211,16 +211,16 @@ async fn majority_without_the_newest_copy_does_not_serve_an_older_one() {
 
 #[tokio::test(start_paused = true)]
 async fn backup_is_refused_if_too_few_owners_are_included() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     let uncovered =
-        async |cluster: &Cluster, without: &[NodeId]| match back_up(cluster, without).await {
+        async |cluster: &TestCluster, without: &[NodeId]| match back_up(cluster, without).await {
             Err(BackupError::Uncovered(uncovered)) => uncovered.to_string(),
             other => panic!("without {without:?}: {other:?}"),
         };
     back_up(&cluster, &N[1..3]).await.expect("one replica is enough without strong buckets");
     uncovered(&cluster, &N[..3]).await;
 
-    Strong::create(&cluster).await;
+    StrongBucket::create(&cluster).await;
     let error = uncovered(&cluster, &N[1..3]).await;
     assert!(error.contains("strong buckets with n=3") && error.contains("n2, n3"), "{error}");
 
@@ -228,11 +228,12 @@ async fn backup_is_refused_if_too_few_owners_are_included() {
     cluster.boot(N[1]).await;
     back_up(&cluster, &[]).await.expect("n1 and n3 have everything");
     let error = uncovered(&cluster, &[N[2]]).await;
-    assert!(error.ends_with("not included: n3; recovering or damaged: n2"), "{error}");
+    assert!(error.ends_with("not included: n3; recovering or corrupt: n2"), "{error}");
 
     let (name, properties) = ("single".into(), Default::default());
-    let change = Change::Create(Creation { name, kind: Kind::Register, n: Some(1), properties });
-    let create = BucketChange { change, asked_ms: 0, registry: Bytes::new() };
+    let change =
+        RegistryChange::Create(BucketSpec { name, kind: Kind::Register, n: Some(1), properties });
+    let create = BucketChange { change, requested_ms: 0, registry: Bytes::new() };
     cluster.client().call(N[0], Request::BucketChange(create), 1000).await.unwrap();
     let error = uncovered(&cluster, &[N[1]]).await;
     assert!(error.contains("buckets with n=1"), "{error}");
@@ -241,7 +242,7 @@ async fn backup_is_refused_if_too_few_owners_are_included() {
 /// One node always receives `Pause` after the others have resumed and applied further commits.
 #[tokio::test(start_paused = true)]
 async fn backup_fails_if_the_pauses_never_overlap() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     let late = async |node, step| {
         if node == N[2] && matches!(step, BackupStep::Pause { .. }) {
             cluster.put(N[0], "k", "v", &blind(), &w(3)).await.expect("the pause expires");
@@ -257,9 +258,13 @@ async fn backup_fails_if_the_pauses_never_overlap() {
 
 #[tokio::test(start_paused = true)]
 async fn ring_change_during_the_cut_causes_a_retry_with_the_new_view() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     let epoch = Epoch(cluster.view.epoch().0 + 1);
-    let entry = Entry { epoch, at_ms: 0, command: Command::Voters { voters: vec![N[0]] } };
+    let entry = MembershipEntry {
+        epoch,
+        at_ms: 0,
+        command: MembershipCommand::Voters { voters: vec![N[0]] },
+    };
     let change = async |node, step| {
         if node == N[2] && matches!(step, BackupStep::Pause { attempt: 1, .. }) {
             let next = cluster.view.apply(&entry).unwrap();
@@ -269,25 +274,25 @@ async fn ring_change_during_the_cut_causes_a_retry_with_the_new_view() {
     let backup = back_up_with(&cluster, &[], change).await.unwrap();
     let set = BackupSet::open(backup.path()).unwrap();
     assert_eq!(set.view().epoch(), epoch);
-    assert!(verify(&set, Files::All, |_, _| ()).problems.is_empty());
+    assert!(verify(&set, FileSelection::All, |_, _| ()).problems.is_empty());
 }
 
-/// Nothing has read the damaged records before the backup does.
+/// The corruption is first detected by the backup itself.
 #[tokio::test(start_paused = true)]
 async fn damaged_record_is_restored_as_damaged_and_never_as_absent() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     for (key, damaged) in [("repairable", &N[..1]), ("lost", &N[..3])] {
         cluster.put(N[0], key, "v", &blind(), &w(3)).await.unwrap();
         for node in damaged {
-            assert!(cluster.store(*node).damage(Space::Data, &cluster.row(key)));
+            assert!(cluster.store(*node).damage(Keyspace::Data, &cluster.row(key)));
         }
     }
     let backup = back_up(&cluster, &[]).await.unwrap();
     let set = BackupSet::open(backup.path()).unwrap();
-    assert_eq!(verify(&set, Files::All, |_, _| ()).damaged_rows, 4);
+    assert_eq!(verify(&set, FileSelection::All, |_, _| ()).damaged_rows, 4);
 
     restore(&mut cluster, backup.path()).await;
-    cluster.release_exchange();
+    cluster.enable_anti_entropy();
     sleep(Duration::from_secs(120)).await;
     assert_eq!(values(&cluster.get(N[0], "repairable", &r(3)).await.unwrap()), ["v"]);
     cluster.get(N[0], "lost", &r(1)).await.expect_err("all copies are damaged");
@@ -296,10 +301,10 @@ async fn damaged_record_is_restored_as_damaged_and_never_as_absent() {
 /// The range covers one key in the middle of a partition.
 #[tokio::test(start_paused = true)]
 async fn owner_with_a_damaged_range_does_not_count_towards_coverage() {
-    let cluster = Cluster::start(3).await;
-    Strong::create(&cluster).await.done(N[0], "key", put("v")).await;
+    let cluster = TestCluster::start(3).await;
+    StrongBucket::create(&cluster).await.apply(N[0], "key", put("v")).await;
     cluster.settle().await;
-    let (row, _) = cluster.store(N[1]).synced(Space::Data).remove(0);
+    let (row, _) = cluster.store(N[1]).synced(Keyspace::Data).remove(0);
     cluster.isolate(N[1]);
     lose_keys(cluster.store(N[1]), &row, Some(&row), None);
     cluster.settle().await;
@@ -310,6 +315,6 @@ async fn owner_with_a_damaged_range_does_not_count_towards_coverage() {
         "{error:?}"
     );
     let backup = back_up(&cluster, &[]).await.expect("n1 and n3 have the key");
-    let report = verify(&BackupSet::open(backup.path()).unwrap(), Files::All, |_, _| ());
+    let report = verify(&BackupSet::open(backup.path()).unwrap(), FileSelection::All, |_, _| ());
     assert!(report.problems.is_empty() && report.damaged_rows > 0, "{report:?}");
 }

@@ -1,32 +1,32 @@
-//! Offline verification finds and names every kind of damage to a backup.
+//! Offline verification detects every kind of backup corruption and identifies the file.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
 use atoll_node::{
     backup::{
-        coverage::Coverage,
-        file::{Head, Reader, Writer},
-        set::{BackupSet, NewSet},
-        verify::{Files, verify},
+        coverage::BackupCoverage,
+        file::{BackupFileHeader, BackupFileReader, BackupFileWriter},
+        set::{BackupSet, BackupSetWriter},
+        verify::{FileSelection, verify},
     },
-    storage::{Space, rows},
+    storage::{Keyspace, rows},
 };
-use atoll_paxos::Condition;
+use atoll_paxos::ChangeCondition;
 use atoll_ring::NodeId;
 use atoll_wire::{BackupPage, BackupRow};
 
 use crate::{
     backup_cut::{about, back_up},
-    cluster::{Cluster, blind, w},
-    strong::{N, Strong},
+    cluster::{TestCluster, blind, w},
+    strong::{N, StrongBucket},
     transactions::{by, part},
 };
 
 /// Returns the problems of a backup, one per line.
-fn problems(folder: &Path) -> String {
-    match BackupSet::open(folder) {
+fn problems(dir: &Path) -> String {
+    match BackupSet::open(dir) {
         Ok(set) => {
-            let problems = verify(&set, Files::All, |_, _| ()).problems;
+            let problems = verify(&set, FileSelection::All, |_, _| ()).problems;
             problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
         }
         Err(error) => error.to_string(),
@@ -34,43 +34,43 @@ fn problems(folder: &Path) -> String {
 }
 
 /// Returns all rows in the file of a node.
-fn rows_of(folder: &Path, node: NodeId) -> Vec<BackupRow> {
-    let mut file = Reader::open(&folder.join(format!("{node}.rows"))).unwrap();
+fn rows_of(dir: &Path, node: NodeId) -> Vec<BackupRow> {
+    let mut file = BackupFileReader::open(&dir.join(format!("{node}.rows"))).unwrap();
     std::iter::from_fn(|| file.next_rows().unwrap()).flatten().collect()
 }
 
 /// Writes a backup with valid file checksums from arbitrary rows, and returns its problems.
 fn problems_of(
-    cluster: &Cluster,
+    cluster: &TestCluster,
     nodes: &[NodeId],
     rows: impl Fn(NodeId) -> Vec<BackupRow>,
 ) -> String {
-    let folder = tempfile::tempdir().unwrap();
-    let set = NewSet::create(folder.path(), 1).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let set = BackupSetWriter::create(dir.path(), 1).unwrap();
     let write = |node: &NodeId| {
-        let head = Head { cluster: cluster.view.cluster(), node: *node, backup: 1 };
-        let mut writer = Writer::create(&set.file(*node), head).unwrap();
-        writer.add(&BackupPage::default().with(&rows(*node))).unwrap();
+        let head = BackupFileHeader { cluster: cluster.view.cluster(), node: *node, backup: 1 };
+        let mut writer = BackupFileWriter::create(&set.file(*node), head).unwrap();
+        writer.add(&BackupPage::default().with_rows(&rows(*node))).unwrap();
         (*node, writer.finish().unwrap())
     };
     let written: BTreeMap<_, _> = nodes.iter().map(write).collect();
-    set.finish(&written, &Coverage::default(), about()).unwrap();
-    problems(folder.path())
+    set.finish(&written, &BackupCoverage::default(), about()).unwrap();
+    problems(dir.path())
 }
 
 #[tokio::test(start_paused = true)]
 async fn damaged_missing_or_foreign_file_is_named() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     cluster.put(N[0], "k", "v", &blind(), &w(3)).await.unwrap();
     let (backup, other) =
         (back_up(&cluster, &[]).await.unwrap(), back_up(&cluster, &[]).await.unwrap());
-    let folder = backup.path();
+    let dir = backup.path();
     let assert_named = |name: &str, case: &str| {
-        let found = problems(folder);
+        let found = problems(dir);
         assert!(found.contains(name), "{name}, {case}: {found:?}");
     };
     for (name, stride) in [("backup.toml", 1), ("view.json", 13), ("n2.rows", 7)] {
-        let path = folder.join(name);
+        let path = dir.join(name);
         let intact = fs::read(&path).unwrap();
         for byte in (0..intact.len()).step_by(stride) {
             let mut damaged = intact.clone();
@@ -82,7 +82,7 @@ async fn damaged_missing_or_foreign_file_is_named() {
         assert_named(name, "truncated");
         fs::write(&path, [&intact[..], b"\n"].concat()).unwrap();
         assert_named(name, "extended");
-        fs::copy(folder.join("n1.rows"), &path).unwrap();
+        fs::copy(dir.join("n1.rows"), &path).unwrap();
         assert_named(name, "swapped");
         // Both backups have the same view.
         if name != "view.json" {
@@ -92,17 +92,18 @@ async fn damaged_missing_or_foreign_file_is_named() {
         fs::remove_file(&path).unwrap();
         assert_named(name, "missing");
         fs::write(&path, intact).unwrap();
-        assert_eq!(problems(folder), "");
+        assert_eq!(problems(dir), "");
     }
-    fs::copy(other.path().join("n1.rows"), folder.join("n4.rows")).unwrap();
+    fs::copy(other.path().join("n1.rows"), dir.join("n4.rows")).unwrap();
     assert_named("n4.rows", "not listed");
 }
 
 #[tokio::test(start_paused = true)]
 async fn inconsistent_contents_are_found_despite_valid_file_checksums() {
-    let cluster = Cluster::start(3).await;
-    let bank = Strong::create(&cluster).await;
-    let transfer = [part("ann", Condition::None, by(-1)), part("ben", Condition::None, by(1))];
+    let cluster = TestCluster::start(3).await;
+    let bank = StrongBucket::create(&cluster).await;
+    let transfer =
+        [part("ann", ChangeCondition::None, by(-1)), part("ben", ChangeCondition::None, by(1))];
     // After this many transactions, the records have begun to forget the oldest ones.
     for _ in 0..70 {
         bank.transact(N[0], &transfer).await.unwrap();
@@ -133,7 +134,7 @@ async fn inconsistent_contents_are_found_despite_valid_file_checksums() {
 
     let found = problems_of(&cluster, &N[..3], |node| {
         let mut rows = intact(node);
-        let record = rows.iter_mut().find(|row| row.space == Space::Data as u8).unwrap();
+        let record = rows.iter_mut().find(|row| row.space == Keyspace::Data as u8).unwrap();
         record.value.truncate(record.value.len() - usize::from(node == N[2]));
         rows
     });

@@ -1,88 +1,97 @@
-//! A bucket of one kind, as its clients use it: created through a node, written with operations, read as readings.
+//! Test helpers for creating a bucket of a given kind and for writing and reading it through a
+//! node.
 //!
-//! A [`Bucket`] borrows nothing, so nodes may come and go beside it. It knows where its keys lie and shows what disks hold
-//! of them. A [`Session`] is one reader and writer that hands back what it has seen, as the client library does.
+//! A [`TestBucket`] borrows nothing, so nodes can be stopped and started while it exists. It
+//! locates keys and inspects their state on disk. A [`TestSession`] passes its context with each
+//! request, like the client library.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use atoll_antientropy::{Field, FieldChange, Increment, Kind, Operation, Reading, Sibling, State};
-use atoll_node::storage::{Space, Store as _, record::Record, rows};
+use atoll_antientropy::{
+    CrdtState, FieldChange, Increment, Kind, MapField, Operation, ReadValue, Sibling,
+};
+use atoll_node::storage::{Keyspace, Store as _, record::StoredRecord, rows};
 use atoll_ring::{NodeId, Token, View};
 use atoll_wire::{
-    BucketChange, BucketId, Change, Failure, Found, Get, Reply, Request, Stored, Write,
-    bucket::{Creation, Properties},
+    BucketChange, BucketId, Failure, GetRequest, ReadResponse, RegistryChange, Reply, Request,
+    WriteRequest, WriteResponse,
+    bucket::{BucketSpec, Properties},
 };
 use bytes::Bytes;
 
-use crate::cluster::{Client, Cluster, DEFAULT, With, r};
+use crate::cluster::{DEFAULT, RequestOptions, TestClient, TestCluster, r};
 
 #[derive(Clone)]
-pub struct Bucket {
+pub struct TestBucket {
     pub kind: Kind,
     pub id: BucketId,
     view: Arc<View>,
-    client: Client,
+    client: TestClient,
 }
 
-/// What goes with a write beside its operation.
+/// The parameters of a write other than its operation.
 #[derive(Clone, Default)]
-pub struct Said {
-    /// The token of what the writer has seen.
+pub struct WriteParams {
+    /// The writer's context token.
     pub context: Bytes,
     pub session: Option<Bytes>,
     pub ttl_ms: Option<u64>,
-    /// The number of an operation that is repeated.
+    /// The operation ID to reuse for a retry.
     pub operation: Option<u128>,
     pub returning: bool,
 }
 
-impl Said {
-    /// Nothing.
-    pub fn nothing() -> Said {
-        Said::default()
+impl WriteParams {
+    /// Returns empty parameters.
+    pub fn none() -> WriteParams {
+        WriteParams::default()
     }
 
-    pub fn context(context: &Bytes) -> Said {
-        Said { context: context.clone(), ..Said::default() }
+    pub fn context(context: &Bytes) -> WriteParams {
+        WriteParams { context: context.clone(), ..WriteParams::default() }
     }
 
-    pub fn ttl_ms(ms: u64) -> Said {
-        Said { ttl_ms: Some(ms), ..Said::default() }
+    pub fn ttl_ms(ms: u64) -> WriteParams {
+        WriteParams { ttl_ms: Some(ms), ..WriteParams::default() }
     }
 }
 
-impl Bucket {
-    /// A bucket of that kind, with nothing settled beforehand. Every node knows it.
-    pub async fn create(cluster: &Cluster, kind: Kind) -> Bucket {
-        Bucket::create_with(cluster, kind, Properties::default()).await
+impl TestBucket {
+    /// Creates a bucket with default properties and checks that every node has received it.
+    pub async fn create(cluster: &TestCluster, kind: Kind) -> TestBucket {
+        TestBucket::create_with(cluster, kind, Properties::default()).await
     }
 
-    pub async fn create_with(cluster: &Cluster, kind: Kind, properties: Properties) -> Bucket {
+    pub async fn create_with(
+        cluster: &TestCluster,
+        kind: Kind,
+        properties: Properties,
+    ) -> TestBucket {
         let name = format!("of {kind}");
-        let change = Change::Create(Creation { name, kind, n: None, properties });
+        let change = RegistryChange::Create(BucketSpec { name, kind, n: None, properties });
         let request =
-            Request::BucketChange(BucketChange { change, asked_ms: 0, registry: Bytes::new() });
+            Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() });
         let via = cluster.up()[0];
-        let made = match cluster.client().call(via, request, 1000).await {
-            Ok(Reply::BucketChanged(made)) => made,
-            other => panic!("a creation was answered with {other:?}"),
+        let created = match cluster.client().call(via, request, 1000).await {
+            Ok(Reply::BucketChanged(created)) => created,
+            other => panic!("unexpected reply to a creation: {other:?}"),
         };
-        assert_eq!(made.missing, [0_u32; 0], "everybody is up");
-        let client = cluster.client().in_bucket(made.bucket);
-        Bucket { kind, id: made.bucket, view: cluster.view.clone(), client }
+        assert_eq!(created.missing, [0_u32; 0], "all nodes are up");
+        let client = cluster.client().in_bucket(created.bucket);
+        TestBucket { kind, id: created.bucket, view: cluster.view.clone(), client }
     }
 
-    pub fn client(&self) -> &Client {
+    pub fn client(&self) -> &TestClient {
         &self.client
     }
 
-    /// For clients who know that some answers will never come.
-    pub fn among_losses(self) -> Bucket {
-        Bucket { client: self.client.who_gives_up(), ..self }
+    /// Uses a client that tolerates missing replies.
+    pub fn tolerating_timeouts(self) -> TestBucket {
+        TestBucket { client: self.client.tolerating_timeouts(), ..self }
     }
 
     fn token(&self, key: &str) -> Token {
-        Token::of(&self.id.0, key.as_bytes())
+        Token::for_key(&self.id.0, key.as_bytes())
     }
 
     pub fn owners(&self, key: &str) -> Vec<NodeId> {
@@ -94,29 +103,43 @@ impl Bucket {
         rows::data(self.view.partition(token), token, self.id, key.as_bytes())
     }
 
-    /// Keys of this bucket in the partition of a row.
-    pub fn keys_beside(&self, row: &Bytes, count: usize) -> Vec<String> {
+    /// Returns keys of this bucket that are in the same partition as `row`.
+    pub fn keys_in_same_partition(&self, row: &Bytes, count: usize) -> Vec<String> {
         let all = (0..).map(|number| format!("beside {number}"));
         all.filter(|key| self.row(key)[..2] == row[..2]).take(count).collect()
     }
 
-    /// What a node's disk holds of a key.
-    pub fn state(&self, cluster: &Cluster, id: NodeId, key: &str) -> Option<State> {
+    /// Returns the state of a key on a node's disk.
+    pub fn state(&self, cluster: &TestCluster, id: NodeId, key: &str) -> Option<CrdtState> {
         let row = self.row(key);
-        let value = cluster.store(id).get(Space::Data, &row).expect("memory")?;
-        let record = Record::decode(&row, &value);
-        Some(record.expect("undamaged").state)
+        let value = cluster
+            .store(id)
+            .get(Keyspace::Data, &row)
+            .expect("the in-memory store does not fail")?;
+        let record = StoredRecord::decode(&row, &value);
+        Some(record.expect("the record is intact").state)
     }
 
-    /// All owners hold the same state of a key, and it reads like this; nobody holds a hint.
-    pub async fn assert_whole(&self, cluster: &Cluster, key: &str, expected: &Shown) {
+    /// Asserts that all owners store the same state with the expected value, and that no hints
+    /// remain.
+    pub async fn assert_converged(
+        &self,
+        cluster: &TestCluster,
+        key: &str,
+        expected: &VisibleValue,
+    ) {
         let owners = self.owners(key);
         let first = self.state(cluster, owners[0], key);
         for owner in owners {
             let state = self.state(cluster, owner, key);
             assert_eq!(state, first, "{} at {owner}", self.kind);
-            let state = state.unwrap_or_else(|| State::unknown(self.kind));
-            assert_eq!(&Shown::of(&state.read(0)), expected, "{} at {owner}", self.kind);
+            let state = state.unwrap_or_else(|| CrdtState::unknown(self.kind));
+            assert_eq!(
+                &VisibleValue::from_reading(&state.read(0)),
+                expected,
+                "{} at {owner}",
+                self.kind
+            );
         }
         assert_eq!(cluster.hints().await, 0, "hints");
     }
@@ -126,27 +149,29 @@ impl Bucket {
         via: NodeId,
         key: &str,
         operation: &Operation,
-        said: &Said,
-        with: &With,
-    ) -> Result<Stored, Failure> {
+        params: &WriteParams,
+        options: &RequestOptions,
+    ) -> Result<WriteResponse, Failure> {
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let write = Write {
-            context: said.context.clone(),
-            session: said.session.clone(),
-            ttl_ms: said.ttl_ms,
-            returning: said.returning,
-            ..Write::new(key, with.quorum(), operation)
+        let write = WriteRequest {
+            context: params.context.clone(),
+            session: params.session.clone(),
+            ttl_ms: params.ttl_ms,
+            returning: params.returning,
+            ..WriteRequest::new(key, options.quorum(), operation)
         };
-        let number = said.operation.unwrap_or_else(|| self.client.next_operation());
-        match self.client.call_as(number, via, Request::Write(write), with.timeout_ms).await? {
+        let number = params.operation.unwrap_or_else(|| self.client.next_operation());
+        match self.client.call_as(number, via, Request::Write(write), options.timeout_ms).await? {
             Reply::Written(stored) => Ok(stored),
-            other => panic!("a write was answered with {other:?}"),
+            other => panic!("unexpected reply to a write: {other:?}"),
         }
     }
 
-    /// A change by somebody who says nothing of what was seen, where nothing is in the way.
-    pub async fn apply(&self, via: NodeId, key: &str, operation: &Operation) -> Stored {
-        self.change(via, key, operation, &Said::nothing(), &DEFAULT).await.expect("enough are up")
+    /// Applies a change without a context and expects it to succeed.
+    pub async fn apply(&self, via: NodeId, key: &str, operation: &Operation) -> WriteResponse {
+        self.change(via, key, operation, &WriteParams::none(), &DEFAULT)
+            .await
+            .expect("enough are up")
     }
 
     pub async fn find(
@@ -154,71 +179,79 @@ impl Bucket {
         via: NodeId,
         key: &str,
         session: Option<Bytes>,
-        with: &With,
-    ) -> Result<Found, Failure> {
+        options: &RequestOptions,
+    ) -> Result<ReadResponse, Failure> {
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let get =
-            Get { key, session, quorum: with.quorum(), repair: with.repair, newer_than: None };
-        match self.client.call(via, Request::Get(get), with.timeout_ms).await? {
+        let get = GetRequest {
+            key,
+            session,
+            quorum: options.quorum(),
+            repair: options.repair,
+            newer_than: None,
+        };
+        match self.client.call(via, Request::Get(get), options.timeout_ms).await? {
             Reply::Found(found) => Ok(found),
-            other => panic!("a get was answered with {other:?}"),
+            other => panic!("unexpected reply to a get: {other:?}"),
         }
     }
 
-    /// What all owners say of a key.
-    pub async fn shown(&self, via: NodeId, key: &str) -> Shown {
-        shown(&self.find(via, key, None, &r(3)).await.expect("all owners are up"))
+    /// Reads a key from all owners.
+    pub async fn read_value(&self, via: NodeId, key: &str) -> VisibleValue {
+        visible_value(&self.find(via, key, None, &r(3)).await.expect("all owners are up"))
     }
 }
 
-/// A reading as it can be compared: what a user sees of it.
+/// The user-visible part of a read result, in a comparable form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum VisibleValue {
     /// The values of a register or lww.
     Values(Vec<String>),
     Number(i128),
     Elements(Vec<String>),
     IsOn(bool),
     Greatest(Option<i64>),
-    /// Names of fields, ascending, and what is in them.
-    Fields(Vec<(String, Shown)>),
+    /// The field names in ascending order, with their values.
+    Fields(Vec<(String, VisibleValue)>),
 }
 
-impl Shown {
-    pub fn of(reading: &Reading) -> Shown {
+impl VisibleValue {
+    pub fn from_reading(reading: &ReadValue) -> VisibleValue {
         let texts = |siblings: &mut dyn Iterator<Item = &Sibling>| {
             let mut texts: Vec<String> = siblings.map(|one| text(&one.value)).collect();
             texts.sort();
             texts
         };
         match reading {
-            Reading::Register(siblings) => Shown::Values(texts(&mut siblings.iter())),
-            Reading::Lww(latest) => Shown::Values(texts(&mut latest.iter())),
-            Reading::Counter(number) => Shown::Number(*number),
-            Reading::Set(elements) => Shown::Elements(elements.iter().map(text).collect()),
-            Reading::Flag(is_on) => Shown::IsOn(*is_on),
-            Reading::Max(greatest) => Shown::Greatest(*greatest),
-            Reading::Map(fields) => {
-                let shown =
-                    |(field, reading): &(Field, Reading)| (text(&field.name), Shown::of(reading));
-                Shown::Fields(fields.iter().map(shown).collect())
+            ReadValue::Register(siblings) => VisibleValue::Values(texts(&mut siblings.iter())),
+            ReadValue::Lww(latest) => VisibleValue::Values(texts(&mut latest.iter())),
+            ReadValue::Counter(number) => VisibleValue::Number(*number),
+            ReadValue::Set(elements) => VisibleValue::Elements(elements.iter().map(text).collect()),
+            ReadValue::Flag(is_on) => VisibleValue::IsOn(*is_on),
+            ReadValue::Max(greatest) => VisibleValue::Greatest(*greatest),
+            ReadValue::Map(fields) => {
+                let convert = |(field, reading): &(MapField, ReadValue)| {
+                    (text(&field.name), VisibleValue::from_reading(reading))
+                };
+                VisibleValue::Fields(fields.iter().map(convert).collect())
             }
-            Reading::Strong { value, .. } => Shown::Values(value.iter().map(text).collect()),
+            ReadValue::Strong { value, .. } => {
+                VisibleValue::Values(value.iter().map(text).collect())
+            }
         }
     }
 
-    pub fn values(texts: &[&str]) -> Shown {
-        Shown::Values(texts.iter().map(|text| (*text).to_owned()).collect())
+    pub fn values(texts: &[&str]) -> VisibleValue {
+        VisibleValue::Values(texts.iter().map(|text| (*text).to_owned()).collect())
     }
 
-    pub fn elements(texts: &[&str]) -> Shown {
-        Shown::Elements(texts.iter().map(|text| (*text).to_owned()).collect())
+    pub fn elements(texts: &[&str]) -> VisibleValue {
+        VisibleValue::Elements(texts.iter().map(|text| (*text).to_owned()).collect())
     }
 }
 
-/// What a read shows.
-pub fn shown(found: &Found) -> Shown {
-    Shown::of(&Reading::decode(&found.reading).expect("a reading"))
+/// Returns the visible value of a read.
+pub fn visible_value(found: &ReadResponse) -> VisibleValue {
+    VisibleValue::from_reading(&ReadValue::decode(&found.reading).expect("a reading"))
 }
 
 fn text(bytes: &Bytes) -> String {
@@ -237,86 +270,86 @@ pub fn remove(elements: &[&str]) -> Operation {
     Operation::Remove(elements.iter().map(|one| Bytes::copy_from_slice(one.as_bytes())).collect())
 }
 
-/// An increment that counts again if it is repeated.
+/// Returns an increment that is not idempotent.
 pub fn once(by: i64) -> Operation {
     Operation::Increment(Increment::Once(by))
 }
 
-/// So much has this session added in all.
-pub fn counted(session: u128, sequence: u64, total: i64) -> Operation {
+/// Returns an increment that carries a session's running total.
+pub fn session_increment(session: u128, sequence: u64, total: i64) -> Operation {
     Operation::Increment(Increment::Session { session, sequence, total })
 }
 
 pub fn update(fields: &[(&str, Kind, Operation)]) -> Operation {
     let change = |(name, kind, operation): &(&str, Kind, Operation)| {
         let name = Bytes::copy_from_slice(name.as_bytes());
-        (Field { name, kind: *kind }, FieldChange::Change(operation.clone()))
+        (MapField { name, kind: *kind }, FieldChange::Change(operation.clone()))
     };
     Operation::Update(fields.iter().map(change).collect())
 }
 
-/// One reader and writer that remembers what it has seen, key by key.
+/// A client session that tracks the context of each key.
 #[derive(Default)]
-pub struct Session {
-    seen: BTreeMap<String, Bytes>,
+pub struct TestSession {
+    contexts: BTreeMap<String, Bytes>,
 }
 
-impl Session {
-    fn seen(&self, key: &str) -> Bytes {
-        self.seen.get(key).cloned().unwrap_or_default()
+impl TestSession {
+    fn context_for(&self, key: &str) -> Bytes {
+        self.contexts.get(key).cloned().unwrap_or_default()
     }
 
-    /// Reads from whoever answers first, unless `with` says otherwise.
+    /// Reads a key with the session's context.
     pub async fn read(
         &mut self,
-        bucket: &Bucket,
+        bucket: &TestBucket,
         via: NodeId,
         key: &str,
-        with: &With,
-    ) -> Result<Shown, Failure> {
-        let found = bucket.find(via, key, Some(self.seen(key)), with).await?;
-        self.seen.insert(key.to_owned(), found.context.clone());
-        Ok(shown(&found))
+        options: &RequestOptions,
+    ) -> Result<VisibleValue, Failure> {
+        let found = bucket.find(via, key, Some(self.context_for(key)), options).await?;
+        self.contexts.insert(key.to_owned(), found.context.clone());
+        Ok(visible_value(&found))
     }
 
-    /// Changes, without saying what shall be replaced.
+    /// Applies a change without replacing any values.
     pub async fn change(
         &mut self,
-        bucket: &Bucket,
+        bucket: &TestBucket,
         via: NodeId,
         key: &str,
         operation: &Operation,
-        with: &With,
-    ) -> Result<Stored, Failure> {
-        self.change_seeing(bucket, via, key, operation, &Bytes::new(), with).await
+        options: &RequestOptions,
+    ) -> Result<WriteResponse, Failure> {
+        self.change_with_context(bucket, via, key, operation, &Bytes::new(), options).await
     }
 
-    /// Changes, in place of all that the session has seen.
+    /// Applies a change that replaces everything the session has observed.
     pub async fn replace(
         &mut self,
-        bucket: &Bucket,
+        bucket: &TestBucket,
         via: NodeId,
         key: &str,
         operation: &Operation,
-        with: &With,
-    ) -> Result<Stored, Failure> {
-        let context = self.seen(key);
-        self.change_seeing(bucket, via, key, operation, &context, with).await
+        options: &RequestOptions,
+    ) -> Result<WriteResponse, Failure> {
+        let context = self.context_for(key);
+        self.change_with_context(bucket, via, key, operation, &context, options).await
     }
 
-    async fn change_seeing(
+    async fn change_with_context(
         &mut self,
-        bucket: &Bucket,
+        bucket: &TestBucket,
         via: NodeId,
         key: &str,
         operation: &Operation,
         context: &Bytes,
-        with: &With,
-    ) -> Result<Stored, Failure> {
-        let session = Some(self.seen(key));
-        let said = Said { context: context.clone(), session, ..Said::default() };
-        let stored = bucket.change(via, key, operation, &said, with).await?;
-        self.seen.insert(key.to_owned(), stored.session.clone());
+        options: &RequestOptions,
+    ) -> Result<WriteResponse, Failure> {
+        let session = Some(self.context_for(key));
+        let params = WriteParams { context: context.clone(), session, ..WriteParams::default() };
+        let stored = bucket.change(via, key, operation, &params, options).await?;
+        self.contexts.insert(key.to_owned(), stored.session.clone());
         Ok(stored)
     }
 }

@@ -1,19 +1,26 @@
-//! Buckets: known everywhere without a vote, kept by as many owners as they say, and gone for good when they are dropped.
+//! Buckets: definitions propagate without consensus, data is stored on N owners, and a drop is
+//! permanent.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use atoll_node::storage::{Space, Store as _, rows};
-use atoll_ring::{Command, Entry, Epoch, Level, NodeId, Partition, Token, Wish};
+use atoll_node::storage::{Keyspace, Store as _, rows};
+use atoll_ring::{
+    ConsistencyLevel, Epoch, MembershipCommand, MembershipEntry, NodeId, Partition, Token,
+    TopologyChange,
+};
 use atoll_wire::{
-    BucketChange, BucketChanged, BucketId, Buckets, BucketsQuery, Change, ErrorCode, Failure,
-    Reply, Request,
-    bucket::{Alteration, Creation, Kind, Properties, Registry},
+    BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, ErrorCode, Failure,
+    RegistryChange, Reply, Request,
+    bucket::{BucketSpec, Kind, Properties, PropertyUpdate, Registry},
     limits::BUCKETS_MAX,
 };
 use bytes::Bytes;
 
 use crate::{
-    cluster::{Client, Cluster, DEFAULT, SLOPPY, SYNC, With, blind, sloppy_w, texts, values},
+    cluster::{
+        DEFAULT, RequestOptions, SLOPPY, SYNC, TestClient, TestCluster, blind, sloppy_w, texts,
+        values,
+    },
     exchange::assert_trees,
 };
 
@@ -21,20 +28,24 @@ const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N5: NodeId = NodeId(5);
 
-/// As many answers as there are copies, or what the bucket says.
-const AS_BUCKET: With = With { sloppy: true, ..DEFAULT };
+/// Uses the bucket's default quorums.
+const BUCKET_DEFAULTS: RequestOptions = RequestOptions { sloppy: true, ..DEFAULT };
 
-async fn change(cluster: &Cluster, via: NodeId, change: Change) -> Result<BucketChanged, Failure> {
+async fn change(
+    cluster: &TestCluster,
+    via: NodeId,
+    change: RegistryChange,
+) -> Result<BucketChangeReply, Failure> {
     let request =
-        Request::BucketChange(BucketChange { change, asked_ms: 0, registry: Bytes::new() });
+        Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() });
     match cluster.client().call(via, request, 1000).await? {
         Reply::BucketChanged(changed) => Ok(changed),
-        other => panic!("a change of buckets was answered with {other:?}"),
+        other => panic!("unexpected reply to a change of buckets: {other:?}"),
     }
 }
 
-fn creation(name: &str, kind: Kind, n: u8) -> Change {
-    Change::Create(Creation {
+fn creation(name: &str, kind: Kind, n: u8) -> RegistryChange {
+    RegistryChange::Create(BucketSpec {
         name: name.into(),
         kind,
         n: Some(n),
@@ -42,121 +53,139 @@ fn creation(name: &str, kind: Kind, n: u8) -> Change {
     })
 }
 
-/// Makes a bucket of registers, through n1.
-async fn make(cluster: &mut Cluster, name: &str, n: u8) -> BucketId {
-    let made = change(cluster, N1, creation(name, Kind::Register, n)).await.expect("it can be");
-    cluster.made.insert(made.bucket, n);
-    made.bucket
+/// Creates a register bucket through n1.
+async fn create_bucket(cluster: &mut TestCluster, name: &str, n: u8) -> BucketId {
+    let created = change(cluster, N1, creation(name, Kind::Register, n))
+        .await
+        .expect("the bucket change is valid");
+    cluster.bucket_replicas.insert(created.bucket, n);
+    created.bucket
 }
 
-/// A client that speaks about this bucket.
-fn client(cluster: &Cluster, bucket: BucketId) -> Client {
+/// Returns a client for this bucket.
+fn client(cluster: &TestCluster, bucket: BucketId) -> TestClient {
     cluster.client_of(bucket)
 }
 
-/// All that a node knows of buckets.
-async fn known(cluster: &Cluster, node: NodeId) -> Registry {
-    let request = Request::Buckets(BucketsQuery { have: 0 });
+/// Returns a node's bucket registry.
+async fn registry_of(cluster: &TestCluster, node: NodeId) -> Registry {
+    let request = Request::Buckets(BucketsQuery { known_digest: 0 });
     match cluster.client().call(node, request, 1000).await {
-        Ok(Reply::Buckets(Buckets { registry, .. })) => {
+        Ok(Reply::Buckets(BucketsReply { registry, .. })) => {
             Registry::decode(&registry, cluster.view.bucket_n()).expect("a registry")
         }
-        other => panic!("a query for buckets was answered with {other:?}"),
+        other => panic!("unexpected reply to a query for buckets: {other:?}"),
     }
 }
 
-/// Everybody knows the same.
-async fn agreed(cluster: &Cluster) -> Registry {
+/// Asserts that all nodes have the same registry, and returns it.
+async fn agreed_registry(cluster: &TestCluster) -> Registry {
     let mut all = Vec::new();
     for node in cluster.up() {
-        all.push(known(cluster, node).await);
+        all.push(registry_of(cluster, node).await);
     }
     assert!(all.windows(2).all(|two| two[0] == two[1]), "{all:?}");
     all.remove(0)
 }
 
-fn partition(cluster: &Cluster, bucket: BucketId, key: &str) -> Partition {
-    cluster.view.partition(Token::of(&bucket.0, key.as_bytes()))
+fn partition(cluster: &TestCluster, bucket: BucketId, key: &str) -> Partition {
+    cluster.view.partition(Token::for_key(&bucket.0, key.as_bytes()))
 }
 
-/// The owners of a key's partition, all of them.
-fn owners(cluster: &Cluster, bucket: BucketId, key: &str) -> Vec<NodeId> {
+/// Returns all owners of a key's partition.
+fn owners(cluster: &TestCluster, bucket: BucketId, key: &str) -> Vec<NodeId> {
     cluster.view.owners(partition(cluster, bucket, key)).all()
 }
 
-/// What a node's disk holds of a key, as text; none = no record.
-fn held(cluster: &Cluster, node: NodeId, bucket: BucketId, key: &str) -> Option<Vec<String>> {
-    let token = Token::of(&bucket.0, key.as_bytes());
+/// Returns a key's values on a node's disk, or `None` if there is no record.
+fn stored_values(
+    cluster: &TestCluster,
+    node: NodeId,
+    bucket: BucketId,
+    key: &str,
+) -> Option<Vec<String>> {
+    let token = Token::for_key(&bucket.0, key.as_bytes());
     let row = rows::data(cluster.view.partition(token), token, bucket, key.as_bytes());
-    let value = cluster.store(node).get(Space::Data, &row).expect("memory")?;
-    let record = atoll_node::storage::record::Record::decode(&row, &value).expect("undamaged");
+    let value = cluster
+        .store(node)
+        .get(Keyspace::Data, &row)
+        .expect("the in-memory store does not fail")?;
+    let record = atoll_node::storage::record::StoredRecord::decode(&row, &value)
+        .expect("the record is intact");
     Some(texts(&record.state))
 }
 
-/// Who holds a record of a key.
-fn holders(cluster: &Cluster, bucket: BucketId, key: &str) -> BTreeSet<NodeId> {
+/// Returns the nodes that store a record of a key.
+fn holders(cluster: &TestCluster, bucket: BucketId, key: &str) -> BTreeSet<NodeId> {
     let all = (1..=5).map(NodeId);
-    all.filter(|node| held(cluster, *node, bucket, key).is_some()).collect()
+    all.filter(|node| stored_values(cluster, *node, bucket, key).is_some()).collect()
 }
 
-/// Rows of a bucket on a node's disk, hints included.
-fn rows_of(cluster: &Cluster, node: NodeId, bucket: BucketId) -> usize {
-    let count = |space, of: fn(&Bytes) -> Bytes| {
-        let rows = cluster.store(node).scan(space, b"", None, usize::MAX).expect("memory");
-        let is_of =
-            |row: &Bytes| rows::bucket_and_key(&of(row)).is_some_and(|(id, _)| id == bucket);
-        rows.iter().filter(|(row, _)| is_of(row)).count()
+/// Counts the rows of a bucket on a node's disk, including hints.
+fn rows_of(cluster: &TestCluster, node: NodeId, bucket: BucketId) -> usize {
+    let count = |space, data_row: fn(&Bytes) -> Bytes| {
+        let rows = cluster
+            .store(node)
+            .scan(space, b"", None, usize::MAX)
+            .expect("the in-memory store does not fail");
+        let is_in_bucket =
+            |row: &Bytes| rows::bucket_and_key(&data_row(row)).is_some_and(|(id, _)| id == bucket);
+        rows.iter().filter(|(row, _)| is_in_bucket(row)).count()
     };
-    count(Space::Data, Bytes::clone)
-        + count(Space::Digests, Bytes::clone)
-        + count(Space::Quarantine, Bytes::clone)
-        + count(Space::Hints, rows::data_of_hint)
+    count(Keyspace::Data, Bytes::clone)
+        + count(Keyspace::Digests, Bytes::clone)
+        + count(Keyspace::Quarantine, Bytes::clone)
+        + count(Keyspace::Hints, rows::data_of_hint)
 }
 
 fn keys(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("key{number}")).collect()
 }
 
-/// The first n owners hold each key, with the same values, and nobody else does.
-fn assert_placed(cluster: &Cluster, bucket: BucketId, n: usize, keys: &[String]) {
+/// Asserts that exactly the first n owners store each key, with the same values.
+fn assert_placed(cluster: &TestCluster, bucket: BucketId, n: usize, keys: &[String]) {
     for key in keys {
         let owners = owners(cluster, bucket, key);
         let expected: BTreeSet<NodeId> = owners[..n].iter().copied().collect();
         assert_eq!(holders(cluster, bucket, key), expected, "{key} of {owners:?}");
         let all: BTreeSet<_> =
-            expected.iter().map(|node| held(cluster, *node, bucket, key)).collect();
+            expected.iter().map(|node| stored_values(cluster, *node, bucket, key)).collect();
         assert_eq!(all.len(), 1, "{key}: {all:?}");
     }
 }
 
-/// Everybody within reach knows a new bucket when its creator hears so; who was away knows it soon after.
+/// Reachable nodes have a new bucket when the creation returns, and others receive it soon after
+/// they reconnect.
 #[tokio::test(start_paused = true)]
-async fn a_bucket_is_known_at_once_and_everywhere_soon() {
-    let cluster = Cluster::start(5).await;
+async fn new_bucket_propagates_to_all_nodes() {
+    let cluster = TestCluster::start(5).await;
     cluster.isolate(N5);
     cluster.settle().await;
-    let made = change(&cluster, N1, creation("a", Kind::Counter, 2)).await.expect("it can be");
-    assert!(made.changed);
-    assert_eq!((made.known, made.missing), (vec![1, 2, 3, 4], vec![5]));
-    assert!(known(&cluster, N5).await.entry(made.bucket).is_none());
+    let created = change(&cluster, N1, creation("a", Kind::Counter, 2))
+        .await
+        .expect("the bucket change is valid");
+    assert!(created.changed);
+    assert_eq!((created.acknowledged, created.missing), (vec![1, 2, 3, 4], vec![5]));
+    assert!(registry_of(&cluster, N5).await.entry(created.bucket).is_none());
     cluster.rejoin(N5);
     cluster.settle().await;
-    let registry = agreed(&cluster).await;
-    assert_eq!(registry.resolve("a").map(|(id, _)| id), Ok(made.bucket));
+    let registry = agreed_registry(&cluster).await;
+    assert_eq!(registry.resolve("a").map(|(id, _)| id), Ok(created.bucket));
 
-    let again = change(&cluster, N2, creation("a", Kind::Counter, 2)).await.expect("the same");
-    assert!(!again.changed && again.bucket == made.bucket && again.missing.is_empty());
+    let repeated = change(&cluster, N2, creation("a", Kind::Counter, 2))
+        .await
+        .expect("creation is idempotent");
+    assert!(!repeated.changed && repeated.bucket == created.bucket && repeated.missing.is_empty());
 }
 
-/// What cannot be is refused by its rule, and changes nothing.
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_is_refused() {
-    let mut cluster = Cluster::start(5).await;
-    let bucket = make(&mut cluster, "a", 2).await;
-    let before = agreed(&cluster).await;
+async fn invalid_bucket_change_is_rejected_and_changes_nothing() {
+    let mut cluster = TestCluster::start(5).await;
+    let bucket = create_bucket(&mut cluster, "a", 2).await;
+    let before = agreed_registry(&cluster).await;
     let default = cluster.bucket();
-    let set = Properties { r: Some(Level::Count(3)), ..Properties::default() };
-    let alter = |bucket| Change::Alter(bucket, Alteration { set, unset: Vec::new() });
+    let set = Properties { r: Some(ConsistencyLevel::Count(3)), ..Properties::default() };
+    let alter = |bucket| RegistryChange::Alter(bucket, PropertyUpdate { set, unset: Vec::new() });
     let cases = [
         (creation("a", Kind::Set, 2), ErrorCode::BucketExists),
         (creation("a", Kind::Register, 3), ErrorCode::BucketExists),
@@ -165,71 +194,73 @@ async fn what_cannot_be_is_refused() {
         (creation("", Kind::Register, 3), ErrorCode::BadBucket),
         (creation("b\n", Kind::Register, 3), ErrorCode::BadBucket),
         (creation("default", Kind::Register, 3), ErrorCode::BadBucket),
-        (Change::Drop(default), ErrorCode::BadBucket),
-        (Change::Drop(BucketId([1; 16])), ErrorCode::UnknownBucket),
+        (RegistryChange::Drop(default), ErrorCode::BadBucket),
+        (RegistryChange::Drop(BucketId([1; 16])), ErrorCode::UnknownBucket),
         (alter(bucket), ErrorCode::BadBucket),
     ];
-    for (asked, code) in cases {
-        let refused = change(&cluster, N1, asked.clone()).await.expect_err("it cannot be");
-        assert_eq!(refused.code, code, "{asked:?}: {refused}");
+    for (request, code) in cases {
+        let refused =
+            change(&cluster, N1, request.clone()).await.expect_err("the change is invalid");
+        assert_eq!(refused.code, code, "{request:?}: {refused}");
     }
-    assert_eq!(agreed(&cluster).await, before);
-    change(&cluster, N1, alter(default)).await.expect("three are three");
+    assert_eq!(agreed_registry(&cluster).await, before);
+    change(&cluster, N1, alter(default)).await.expect("r=3 is valid for n=3");
 }
 
-/// Only the first two owners hold a bucket with N = 2, whatever happens: down, wiped, compared, mended.
+/// This holds through downtime, a wiped disk and anti-entropy repair.
 #[tokio::test(start_paused = true)]
-async fn two_copies_and_no_third() {
-    let mut cluster = Cluster::start(5).await;
-    let bucket = make(&mut cluster, "a", 2).await;
+async fn bucket_with_n2_is_stored_only_on_the_first_two_owners() {
+    let mut cluster = TestCluster::start(5).await;
+    let bucket = create_bucket(&mut cluster, "a", 2).await;
     let keys = keys(60);
     let client = client(&cluster, bucket);
     for key in &keys {
-        client.put(N1, key, "v", &blind(), &AS_BUCKET).await.expect("all are up");
+        client.put(N1, key, "v", &blind(), &BUCKET_DEFAULTS).await.expect("all are up");
         cluster.put(N1, key, "d", &blind(), &SLOPPY).await.expect("all are up");
     }
     cluster.settle().await;
     assert_placed(&cluster, bucket, 2, &keys);
     assert_trees(&cluster);
 
-    // one is away, and others stand in, the third owner among them; it is back, and what it missed is brought
+    // While one owner is down, fallbacks (including the third owner) store hints, which are
+    // delivered when it returns.
     cluster.crash(N2);
     cluster.settle().await;
     for key in keys.iter().step_by(2) {
-        client.put(N1, key, "w", &blind(), &sloppy_w(2)).await.expect("others stand in");
+        client.put(N1, key, "w", &blind(), &sloppy_w(2)).await.expect("fallbacks are available");
     }
     cluster.boot(N2).await;
-    cluster.release_exchange();
+    cluster.enable_anti_entropy();
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_placed(&cluster, bucket, 2, &keys);
     assert_eq!(cluster.hints().await, 0);
     assert_trees(&cluster);
 
-    // its disk is empty: it gets all of it back, and the buckets before
+    // After its disk is wiped, it recovers the bucket definitions and then all its data.
     cluster.wipe(N2);
     cluster.boot(N2).await;
     tokio::time::sleep(Duration::from_secs(120)).await;
     assert_placed(&cluster, bucket, 2, &keys);
     assert_placed(&cluster, cluster.bucket(), 3, &keys);
     assert_trees(&cluster);
-    assert_eq!(cluster.status(N2).await.partitions_in_doubt, 0);
+    assert_eq!(cluster.status(N2).await.unverified_partitions, 0);
     for (number, key) in keys.iter().enumerate() {
-        let found = client.get(N2, key, &AS_BUCKET).await.expect("all are up");
+        let found = client.get(N2, key, &BUCKET_DEFAULTS).await.expect("all are up");
         let expected: &[&str] = if number % 2 == 0 { &["v", "w"] } else { &["v"] };
         assert_eq!(values(&found), expected, "{key}");
     }
 }
 
-/// The owners of a partition change places: rows follow the places, whatever N their bucket has.
+/// When the owners of a partition are reordered, rows move to the first N owners of their bucket.
 #[tokio::test(start_paused = true)]
-async fn rows_move_when_owners_change_places() {
+async fn rows_move_when_owners_are_reordered() {
     for target in [[3, 1, 2], [1, 0, 2], [2, 1, 0], [0, 2, 1], [4, 3, 0], [1, 2, 3]] {
-        let mut cluster = Cluster::start(5).await;
-        let one = make(&mut cluster, "one", 1).await;
-        let two = make(&mut cluster, "two", 2).await;
+        let mut cluster = TestCluster::start(5).await;
+        let one = create_bucket(&mut cluster, "one", 1).await;
+        let two = create_bucket(&mut cluster, "two", 2).await;
         let three = cluster.bucket();
-        let at_of = |bucket| partition(&cluster, bucket, "k");
-        let moved = at_of(two);
+        let partition_of_key = |bucket| partition(&cluster, bucket, "k");
+        let moved = partition_of_key(two);
         let keys: Vec<String> = (0..4000).map(|number| format!("k{number}")).collect();
         let of_partition = |bucket: BucketId| -> Vec<String> {
             let is_in = |key: &&String| partition(&cluster, bucket, key) == moved;
@@ -244,34 +275,39 @@ async fn rows_move_when_owners_change_places() {
             assert!(keys.len() > 20);
             for key in keys {
                 let client = client(&cluster, *bucket);
-                client.put(N1, key, "v", &blind(), &AS_BUCKET).await.expect("all are up");
+                client.put(N1, key, "v", &blind(), &BUCKET_DEFAULTS).await.expect("all are up");
             }
         }
         cluster.settle().await;
-        let mut at = cluster.view.owners(moved).all();
-        at.extend((1..=5).map(NodeId).filter(|node| !cluster.view.owners(moved).contains(*node)));
-        let target: Vec<NodeId> = target.iter().map(|place| at[*place]).collect();
+        let mut nodes = cluster.view.owners(moved).all();
+        nodes
+            .extend((1..=5).map(NodeId).filter(|node| !cluster.view.owners(moved).contains(*node)));
+        let target: Vec<NodeId> = target.iter().map(|position| nodes[*position]).collect();
         let moves = std::collections::BTreeMap::from([(moved, target)]);
         let base = cluster.view.epoch();
-        adopt(&mut cluster, Command::Change { base, wish: Wish::Rebalance, moves }).await;
-        adopt(&mut cluster, Command::Begin { partitions: vec![moved] }).await;
-        // written while it moves, on the old places and on the new
+        adopt(
+            &mut cluster,
+            MembershipCommand::Change { base, change: TopologyChange::Rebalance, moves },
+        )
+        .await;
+        adopt(&mut cluster, MembershipCommand::Begin { partitions: vec![moved] }).await;
+        // Writes during the move go to both the old and the new owners.
         for (bucket, _, keys) in &all {
             for key in keys.iter().step_by(3) {
                 let client = client(&cluster, *bucket);
-                client.put(N2, key, "w", &blind(), &AS_BUCKET).await.expect("all are up");
+                client.put(N2, key, "w", &blind(), &BUCKET_DEFAULTS).await.expect("all are up");
             }
         }
         tokio::time::sleep(Duration::from_secs(10)).await;
         let session = cluster.view.last_changed(moved);
-        adopt(&mut cluster, Command::Finish { partitions: vec![(moved, session)] }).await;
-        cluster.release_exchange();
+        adopt(&mut cluster, MembershipCommand::Finish { partitions: vec![(moved, session)] }).await;
+        cluster.enable_anti_entropy();
         tokio::time::sleep(Duration::from_secs(30)).await;
         for (bucket, n, keys) in &all {
             assert_placed(&cluster, *bucket, *n, keys);
             for (number, key) in keys.iter().enumerate() {
                 let client = client(&cluster, *bucket);
-                let found = client.get(N5, key, &AS_BUCKET).await.expect("all are up");
+                let found = client.get(N5, key, &BUCKET_DEFAULTS).await.expect("all are up");
                 let expected: &[&str] = if number % 3 == 0 { &["v", "w"] } else { &["v"] };
                 assert_eq!(values(&found), expected, "{key} N={n}");
             }
@@ -280,157 +316,183 @@ async fn rows_move_when_owners_change_places() {
     }
 }
 
-/// The next view, for everybody.
-async fn adopt(cluster: &mut Cluster, command: Command) {
-    let entry = Entry { epoch: Epoch(cluster.view.epoch().0 + 1), at_ms: 0, command };
-    let next = cluster.view.apply(&entry).expect("it fits");
+/// Applies a command and propagates the resulting view to all nodes.
+async fn adopt(cluster: &mut TestCluster, command: MembershipCommand) {
+    let entry = MembershipEntry { epoch: Epoch(cluster.view.epoch().0 + 1), at_ms: 0, command };
+    let next = cluster.view.apply(&entry).expect("the ring change is valid");
     cluster.view = Arc::new(next.clone());
-    cluster.node(N1).adopt(next, &[], Vec::new()).await.expect("memory");
+    cluster.node(N1).adopt(next, &[], Vec::new()).await.expect("the in-memory store does not fail");
     cluster.settle().await;
 }
 
-/// Two sides that cannot see each other give one name to two kinds. Afterwards everybody says the same: the smaller id has
-/// the name, the other is read by its id, and no data is mixed.
+/// The two sides of a network partition create different buckets with the same name. After healing,
+/// all nodes agree that the name refers to the smaller ID. The other bucket is accessible by its
+/// ID, and no data is mixed.
 #[tokio::test(start_paused = true)]
-async fn two_creations_of_one_name() {
-    let mut cluster = Cluster::start(5).await;
+async fn conflicting_bucket_creations_resolve_to_the_smaller_id() {
+    let mut cluster = TestCluster::start(5).await;
     let far = [NodeId(4), N5];
     cluster.split(&far);
     cluster.settle().await;
-    let near = change(&cluster, N1, creation("a", Kind::Register, 3)).await.expect("it can be");
-    assert_eq!(near.known, [1, 2, 3]);
-    let other = change(&cluster, N5, creation("a", Kind::Register, 2)).await.expect("it can be");
-    assert_eq!(other.known, [4, 5]);
-    for (made, n, via) in [(&near, 3, N1), (&other, 2, N5)] {
-        cluster.made.insert(made.bucket, n);
-        let client = client(&cluster, made.bucket);
+    let near = change(&cluster, N1, creation("a", Kind::Register, 3))
+        .await
+        .expect("the bucket change is valid");
+    assert_eq!(near.acknowledged, [1, 2, 3]);
+    let other = change(&cluster, N5, creation("a", Kind::Register, 2))
+        .await
+        .expect("the bucket change is valid");
+    assert_eq!(other.acknowledged, [4, 5]);
+    for (created, n, via) in [(&near, 3, N1), (&other, 2, N5)] {
+        cluster.bucket_replicas.insert(created.bucket, n);
+        let client = client(&cluster, created.bucket);
         client.put(via, "k", &format!("N={n}"), &blind(), &sloppy_w(1)).await.expect("one is up");
     }
     cluster.heal();
-    cluster.release_exchange();
+    cluster.enable_anti_entropy();
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let registry = agreed(&cluster).await;
+    let registry = agreed_registry(&cluster).await;
     let first = near.bucket.min(other.bucket);
     assert_eq!(registry.resolve("a").map(|(id, _)| id), Ok(first));
-    for (made, n) in [(&near, 3), (&other, 2)] {
-        let text = format!("a@{}", &made.bucket.to_string()[..8]);
-        assert_eq!(registry.resolve(&text).map(|(id, _)| id), Ok(made.bucket));
-        assert_placed(&cluster, made.bucket, n, &["k".into()]);
+    for (created, n) in [(&near, 3), (&other, 2)] {
+        let text = format!("a@{}", &created.bucket.to_string()[..8]);
+        assert_eq!(registry.resolve(&text).map(|(id, _)| id), Ok(created.bucket));
+        assert_placed(&cluster, created.bucket, n, &["k".into()]);
         for via in cluster.up() {
-            let client = client(&cluster, made.bucket);
-            let found = client.get(via, "k", &AS_BUCKET).await.expect("all are up");
+            let client = client(&cluster, created.bucket);
+            let found = client.get(via, "k", &BUCKET_DEFAULTS).await.expect("all are up");
             assert_eq!(values(&found), [format!("N={n}")]);
         }
     }
     assert_trees(&cluster);
 }
 
-/// Two sides that cannot see each other make the same strong bucket, and it is one: what a majority of a key's owners agrees on holds for both.
+/// Both sides of a network partition create the same strong bucket and get the same ID, so a
+/// majority decision on a key holds for both.
 #[tokio::test(start_paused = true)]
-async fn a_strong_bucket_made_on_two_sides_is_one() {
-    let cluster = Cluster::start(3).await;
+async fn strong_bucket_created_on_both_sides_of_a_partition_has_one_id() {
+    let cluster = TestCluster::start(3).await;
     cluster.isolate(NodeId(3));
     cluster.settle().await;
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for via in [NodeId(1), NodeId(3)] {
         let (name, properties) = ("locks".to_owned(), Properties::default());
-        let creation = Creation { name, kind: Kind::Strong, n: None, properties };
-        made.push(change(&cluster, via, Change::Create(creation)).await.expect("room").bucket);
+        let creation = BucketSpec { name, kind: Kind::Strong, n: None, properties };
+        created.push(
+            change(&cluster, via, RegistryChange::Create(creation))
+                .await
+                .expect("creation succeeds")
+                .bucket,
+        );
     }
-    assert_eq!(made[0], made[1]);
+    assert_eq!(created[0], created[1]);
 }
 
-/// A node that has never heard of a bucket asks before it refuses; one that nobody knows is refused, and asked about once.
+/// A node queries its peers before rejecting an unknown bucket. If no peer has it, the request is
+/// rejected and the query is not repeated.
 #[tokio::test(start_paused = true)]
-async fn an_unknown_bucket_is_asked_about() {
-    let mut cluster = Cluster::start(5).await;
-    // n5 hears nothing of n1, which creates, and nothing of n1's registry by the digests of others either
+async fn node_queries_peers_before_rejecting_an_unknown_bucket() {
+    let mut cluster = TestCluster::start(5).await;
+    // n5 is cut off from n1, which creates the bucket, and from the registry digests of the other
+    // nodes.
     for other in (1..=4).map(NodeId) {
         cluster.network.cut(N5, other);
         cluster.network.cut(other, N5);
     }
     cluster.settle().await;
-    let bucket = make(&mut cluster, "a", 3).await;
+    let bucket = create_bucket(&mut cluster, "a", 3).await;
     let client = client(&cluster, bucket);
-    let refused = client.get(N5, "k", &DEFAULT).await.expect_err("it knows nothing of it");
+    let refused = client.get(N5, "k", &DEFAULT).await.expect_err("n5 does not have the bucket");
     assert_eq!(refused.code, ErrorCode::UnknownBucket, "{refused}");
     cluster.heal();
-    client.put(N1, "k", "v", &blind(), &AS_BUCKET).await.expect("four are up");
-    // what it was told a moment ago is not asked again; the digests bring it
+    client.put(N1, "k", "v", &blind(), &BUCKET_DEFAULTS).await.expect("four are up");
+    // The recent negative result is cached, so the definition arrives through the digests.
     cluster.settle().await;
-    let found = client.get(N5, "k", &AS_BUCKET).await.expect("it has heard by now");
+    let found = client.get(N5, "k", &BUCKET_DEFAULTS).await.expect("n5 has the bucket now");
     assert_eq!(values(&found), ["v"]);
 
-    let nobody = cluster.client_of(BucketId([9; 16]));
-    let refused = nobody.get(N2, "k", &DEFAULT).await.expect_err("there is none");
+    let unknown_client = cluster.client_of(BucketId([9; 16]));
+    let refused = unknown_client.get(N2, "k", &DEFAULT).await.expect_err("no such bucket");
     assert_eq!(refused.code, ErrorCode::UnknownBucket);
-    let refused = nobody.put(N2, "k", "v", &blind(), &DEFAULT).await.expect_err("there is none");
+    let refused =
+        unknown_client.put(N2, "k", "v", &blind(), &DEFAULT).await.expect_err("no such bucket");
     assert_eq!(refused.code, ErrorCode::UnknownBucket);
 }
 
-/// It was out of reach for the one moment in which everybody was told, and is asked before the next ping.
+/// The node is unreachable when the creation is broadcast, and receives a request before the next
+/// ping.
 #[tokio::test(start_paused = true)]
-async fn the_first_request_brings_the_definition() {
-    let mut cluster = Cluster::start(5).await;
+async fn first_request_fetches_a_missed_bucket_definition() {
+    let mut cluster = TestCluster::start(5).await;
     cluster.network.cut(N1, N5);
-    let asked = BucketChange {
+    let request = BucketChange {
         change: creation("a", Kind::Register, 3),
-        asked_ms: 0,
+        requested_ms: 0,
         registry: Bytes::new(),
     };
-    let (client, asked) = (cluster.client(), Request::BucketChange(asked));
-    let telling = tokio::spawn(async move { client.call(N1, asked, 1000).await });
-    tokio::time::sleep(20 * SYNC).await; // n1 still waits for n5, the others have heard
-    let registry = known(&cluster, N2).await;
-    let (bucket, _) = registry.resolve("a").expect("it was told");
-    cluster.made.insert(bucket, 3);
-    assert!(known(&cluster, N5).await.entry(bucket).is_none());
+    let (client, request) = (cluster.client(), Request::BucketChange(request));
+    let creation_task = tokio::spawn(async move { client.call(N1, request, 1000).await });
+    tokio::time::sleep(20 * SYNC).await; // n1 is still waiting for n5; the others have the bucket.
+    let registry = registry_of(&cluster, N2).await;
+    let (bucket, _) = registry.resolve("a").expect("n2 has the bucket");
+    cluster.bucket_replicas.insert(bucket, 3);
+    assert!(registry_of(&cluster, N5).await.entry(bucket).is_none());
     let client = cluster.client_of(bucket);
-    client.put(N5, "k", "v", &blind(), &AS_BUCKET).await.expect("it asks the others");
-    let Reply::BucketChanged(made) = telling.await.expect("it ends").expect("it can be") else {
-        panic!("a change of buckets was answered with something else")
+    client.put(N5, "k", "v", &blind(), &BUCKET_DEFAULTS).await.expect("n5 queries its peers");
+    let Reply::BucketChanged(created) =
+        creation_task.await.expect("the task completes").expect("the bucket change is valid")
+    else {
+        panic!("unexpected reply to a bucket change")
     };
-    assert_eq!((made.known, made.missing), (vec![1, 2, 3, 4], vec![5]));
-    assert!(known(&cluster, N5).await.entry(bucket).is_some());
+    assert_eq!((created.acknowledged, created.missing), (vec![1, 2, 3, 4], vec![5]));
+    assert!(registry_of(&cluster, N5).await.entry(bucket).is_some());
 }
 
-/// Dropped and created again it is empty, on every node and for ever, also for one that was away while it happened and
-/// comes back with all the data; of that nothing is left on any disk.
+/// The recreated bucket is empty on every node, including one that was down during the drop and
+/// returns with all the old data. No old rows remain on any disk.
 #[tokio::test(start_paused = true)]
-async fn what_was_dropped_does_not_come_back() {
-    let mut cluster = Cluster::start(5).await;
-    let old = make(&mut cluster, "a", 3).await;
+async fn dropped_bucket_stays_empty_after_being_recreated() {
+    let mut cluster = TestCluster::start(5).await;
+    let old = create_bucket(&mut cluster, "a", 3).await;
     let keys = keys(40);
     for key in &keys {
-        client(&cluster, old).put(N1, key, "old", &blind(), &AS_BUCKET).await.expect("up");
+        client(&cluster, old)
+            .put(N1, key, "old", &blind(), &BUCKET_DEFAULTS)
+            .await
+            .expect("the owners are up");
     }
     cluster.crash(N5);
     cluster.settle().await;
     for key in &keys {
-        // hints for n5 are left behind
-        client(&cluster, old).put(N1, key, "older", &blind(), &AS_BUCKET).await.expect("up");
+        // This leaves hints for n5.
+        client(&cluster, old)
+            .put(N1, key, "older", &blind(), &BUCKET_DEFAULTS)
+            .await
+            .expect("the owners are up");
     }
     assert!(cluster.hints().await > 0);
-    let dropped = change(&cluster, N1, Change::Drop(old)).await.expect("it is there");
+    let dropped = change(&cluster, N1, RegistryChange::Drop(old)).await.expect("it exists");
     assert!(dropped.changed && dropped.missing == [5]);
     let refused = client(&cluster, old).get(N2, "key1", &DEFAULT).await.expect_err("it is gone");
     assert_eq!(refused.code, ErrorCode::BucketDropped);
-    let new = make(&mut cluster, "a", 3).await;
+    let new = create_bucket(&mut cluster, "a", 3).await;
     assert_ne!(old, new);
     cluster.settle().await;
     for node in cluster.up() {
         assert_eq!(rows_of(&cluster, node, old), 0, "{node}");
     }
 
-    cluster.release_exchange();
+    cluster.enable_anti_entropy();
     cluster.boot(N5).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let registry = agreed(&cluster).await;
+    let registry = agreed_registry(&cluster).await;
     assert_eq!(registry.resolve("a").map(|(id, _)| id), Ok(new));
     for node in cluster.up() {
         assert_eq!(rows_of(&cluster, node, old), 0, "{node}");
         for key in keys.iter().step_by(7) {
-            let found = client(&cluster, new).get(node, key, &AS_BUCKET).await.expect("up");
+            let found = client(&cluster, new)
+                .get(node, key, &BUCKET_DEFAULTS)
+                .await
+                .expect("the owners are up");
             assert!(values(&found).is_empty(), "{key}");
         }
     }
@@ -438,107 +500,126 @@ async fn what_was_dropped_does_not_come_back() {
     assert_trees(&cluster);
 }
 
-/// The bound is on living buckets. A node that was away all the time still has the first one, of which the others keep only the id.
+/// The bucket limit applies only to live buckets. A node that was down throughout still has the
+/// first bucket, of which the others retain only the ID.
 #[tokio::test(start_paused = true)]
-async fn slow_thousands_of_buckets_come_and_go_and_none_comes_back() {
-    let (mut cluster, away) = (Cluster::start(3).await, NodeId(3));
-    let old = make(&mut cluster, "a", 3).await;
-    client(&cluster, old).put(away, "key", "old", &blind(), &sloppy_w(3)).await.expect("up");
+async fn slow_dropped_buckets_stay_dropped_after_thousands_of_creations() {
+    let (mut cluster, away) = (TestCluster::start(3).await, NodeId(3));
+    let old = create_bucket(&mut cluster, "a", 3).await;
+    client(&cluster, old)
+        .put(away, "key", "old", &blind(), &sloppy_w(3))
+        .await
+        .expect("the owners are up");
     cluster.settle().await;
     cluster.crash(away);
-    change(&cluster, N1, Change::Drop(old)).await.expect("it is there");
-    cluster.crash(N2); // it hears the rest at once: each change would send it the whole registry
+    change(&cluster, N1, RegistryChange::Drop(old)).await.expect("it exists");
+    // It catches up in one step later; otherwise each change would send it the entire registry.
+    cluster.crash(N2);
     let mut ids = BTreeSet::from([old]);
     for number in 0..3 * BUCKETS_MAX {
-        let bucket = make(&mut cluster, &format!("b{}", number % 500), 3).await;
+        let bucket = create_bucket(&mut cluster, &format!("b{}", number % 500), 3).await;
         assert!(ids.insert(bucket), "an id is used once");
-        change(&cluster, N1, Change::Drop(bucket)).await.expect("it is there");
+        change(&cluster, N1, RegistryChange::Drop(bucket)).await.expect("it exists");
     }
     cluster.crash(N1);
     assert!(rows_of(&cluster, away, old) > 0);
-    cluster.release_exchange();
+    cluster.enable_anti_entropy();
     cluster.boot_all(&[N1, N2, away]).await;
-    let new = make(&mut cluster, "a", 3).await;
+    let new = create_bucket(&mut cluster, "a", 3).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
 
-    let registry = agreed(&cluster).await;
+    let registry = agreed_registry(&cluster).await;
     assert!(registry.retired().contains_key(&old) && !ids.contains(&new));
     assert_eq!(registry.entries().filter(|(_, entry)| !entry.dropped).count(), 2, "default and a");
     for node in cluster.up() {
         assert_eq!(rows_of(&cluster, node, old), 0, "{node}");
         let late = client(&cluster, old).put(node, "key", "late", &blind(), &DEFAULT).await;
         assert_eq!(late.expect_err("it is gone").code, ErrorCode::BucketDropped);
-        let found = client(&cluster, new).get(node, "key", &DEFAULT).await.expect("up");
+        let found =
+            client(&cluster, new).get(node, "key", &DEFAULT).await.expect("the owners are up");
         assert!(values(&found).is_empty());
     }
     assert_trees(&cluster);
 }
 
-/// Somebody who has not heard of the drop cannot bring a row back, nor can what is queued when the power fails.
+/// Neither a node that missed the drop nor writes that were queued at the power loss can restore a
+/// row.
 #[tokio::test(start_paused = true)]
-async fn a_drop_outlives_a_power_loss() {
-    let mut cluster = Cluster::start(5).await;
-    let bucket = make(&mut cluster, "a", 2).await;
+async fn bucket_drop_survives_a_power_loss() {
+    let mut cluster = TestCluster::start(5).await;
+    let bucket = create_bucket(&mut cluster, "a", 2).await;
     let keys = keys(30);
     for key in &keys {
-        client(&cluster, bucket).put(N1, key, "v", &blind(), &AS_BUCKET).await.expect("up");
+        client(&cluster, bucket)
+            .put(N1, key, "v", &blind(), &BUCKET_DEFAULTS)
+            .await
+            .expect("the owners are up");
     }
-    change(&cluster, N1, Change::Drop(bucket)).await.expect("it is there");
+    change(&cluster, N1, RegistryChange::Drop(bucket)).await.expect("it exists");
     cluster.crash_all(&cluster.up());
     cluster.boot_all(&(1..=5).map(NodeId).collect::<Vec<_>>()).await;
     cluster.settle().await;
     for node in cluster.up() {
         assert_eq!(rows_of(&cluster, node, bucket), 0, "{node}");
     }
-    assert!(agreed(&cluster).await.entry(bucket).is_some_and(|entry| entry.dropped));
+    assert!(agreed_registry(&cluster).await.entry(bucket).is_some_and(|entry| entry.dropped));
     assert_trees(&cluster);
 }
 
-/// What a request leaves out is as the bucket has it, from the next request on after it was altered.
+/// Changed defaults apply from the next request.
 #[tokio::test(start_paused = true)]
-async fn a_request_finds_the_buckets_defaults() {
-    let mut cluster = Cluster::start(5).await;
-    let bucket = make(&mut cluster, "a", 3).await;
+async fn unset_request_options_use_the_bucket_defaults() {
+    let mut cluster = TestCluster::start(5).await;
+    let bucket = create_bucket(&mut cluster, "a", 3).await;
     let client = client(&cluster, bucket);
-    let stored = client.put(N1, "k", "v", &blind(), &AS_BUCKET).await.expect("up");
+    let stored =
+        client.put(N1, "k", "v", &blind(), &BUCKET_DEFAULTS).await.expect("the owners are up");
     assert_eq!(stored.receipt.needed, 2);
     let set = Properties {
-        w: Some(Level::All),
-        r: Some(Level::Count(1)),
+        w: Some(ConsistencyLevel::All),
+        r: Some(ConsistencyLevel::Count(1)),
         value_bytes_max: Some(3),
         ..Properties::default()
     };
-    let alteration = Alteration { set, unset: Vec::new() };
-    change(&cluster, N2, Change::Alter(bucket, alteration)).await.expect("it can be");
-    let stored = client.put(N1, "k", "w", &blind(), &AS_BUCKET).await.expect("up");
+    let alteration = PropertyUpdate { set, unset: Vec::new() };
+    change(&cluster, N2, RegistryChange::Alter(bucket, alteration))
+        .await
+        .expect("the bucket change is valid");
+    let stored =
+        client.put(N1, "k", "w", &blind(), &BUCKET_DEFAULTS).await.expect("the owners are up");
     assert_eq!((stored.receipt.needed, stored.receipt.durable_needed), (3, 3));
-    let found = client.get(N1, "k", &AS_BUCKET).await.expect("up");
+    let found = client.get(N1, "k", &BUCKET_DEFAULTS).await.expect("the owners are up");
     assert_eq!(found.receipt.needed, 1);
-    let stored = client.put(N1, "k", "x", &blind(), &sloppy_w(1)).await.expect("up");
-    assert_eq!(stored.receipt.needed, 1, "what the request says comes first");
-    let refused = client.put(N1, "k", "four", &blind(), &AS_BUCKET).await.expect_err("too long");
+    let stored = client.put(N1, "k", "x", &blind(), &sloppy_w(1)).await.expect("the owners are up");
+    assert_eq!(stored.receipt.needed, 1, "the request overrides the bucket");
+    let refused =
+        client.put(N1, "k", "four", &blind(), &BUCKET_DEFAULTS).await.expect_err("too long");
     assert_eq!(refused.code, ErrorCode::ValueTooLarge);
-    cluster.put(N1, "k", "four", &blind(), &SLOPPY).await.expect("another bucket has its own");
+    cluster
+        .put(N1, "k", "four", &blind(), &SLOPPY)
+        .await
+        .expect("the limit applies only to the other bucket");
 }
 
-/// A single copy: written, read, found again after a power loss; while its owner is away nobody else has it.
+/// The value survives a power loss, and no other node has it while its owner is down.
 #[tokio::test(start_paused = true)]
-async fn a_single_copy() {
-    let mut cluster = Cluster::start(5).await;
-    let bucket = make(&mut cluster, "a", 1).await;
+async fn bucket_with_n1_stores_a_single_replica() {
+    let mut cluster = TestCluster::start(5).await;
+    let bucket = create_bucket(&mut cluster, "a", 1).await;
     let client = client(&cluster, bucket);
     let owner = owners(&cluster, bucket, "k")[0];
     let via = *cluster.up().iter().find(|node| **node != owner).expect("there are others");
-    let stored = client.put(via, "k", "v", &blind(), &AS_BUCKET).await.expect("up");
+    let stored =
+        client.put(via, "k", "v", &blind(), &BUCKET_DEFAULTS).await.expect("the owners are up");
     assert_eq!((stored.receipt.n, stored.receipt.needed), (1, 1));
     assert_eq!(holders(&cluster, bucket, "k"), BTreeSet::from([owner]));
     cluster.crash(owner);
     cluster.settle().await;
-    client.get(via, "k", &DEFAULT).await.expect_err("its only owner is away");
-    client.put(via, "k", "w", &blind(), &AS_BUCKET).await.expect("somebody stands in");
+    client.get(via, "k", &DEFAULT).await.expect_err("the only owner is down");
+    client.put(via, "k", "w", &blind(), &BUCKET_DEFAULTS).await.expect("a fallback is available");
     cluster.boot(owner).await;
     cluster.settle().await;
     assert_eq!(holders(&cluster, bucket, "k"), BTreeSet::from([owner]));
-    let found = client.get(via, "k", &AS_BUCKET).await.expect("it is back");
+    let found = client.get(via, "k", &BUCKET_DEFAULTS).await.expect("it is back");
     assert_eq!(values(&found), ["v", "w"]);
 }

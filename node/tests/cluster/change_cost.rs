@@ -1,12 +1,14 @@
-//! What one change of a large value costs: bytes on the wire to each replica, and the coordinator's processor time.
+//! The cost of one change to a large value: bytes sent to each replica, and CPU time on the
+//! coordinator.
 //!
-//! As a test it runs tiny. For the figure of the coordinator, decoding and encoding the whole record included:
+//! By default this runs only a few iterations. To measure the coordinator, including decoding and
+//! encoding the entire record:
 //!
 //! ```text
 //! ATOLL_CHANGES=20000 cargo test --release -p atoll-node-tests change_cost:: -- --nocapture --test-threads 1
 //! ```
 //!
-//! Bytes are those of whole frames, without what QUIC adds.
+//! Sizes are those of complete frames, excluding QUIC overhead.
 
 use std::{
     net::SocketAddr,
@@ -17,71 +19,71 @@ use std::{
     time::{Duration, Instant},
 };
 
-use atoll_antientropy::{ELEMENTS_MAX, Increment, Kind, Operation, Secret};
+use atoll_antientropy::{ClusterSecret, ELEMENTS_MAX, Increment, Kind, Operation};
 use atoll_node::{
-    FixedMembers, HintLimits, Node, Parts, Past, SimulatedClock,
-    storage::{commit::Disk, memory::MemoryStore},
+    DiskHistory, FixedMembers, HintLimits, Node, NodeParts, SimulatedClock,
+    storage::{commit::CommitQueue, memory::MemoryStore},
 };
 use atoll_ring::{ClusterId, Epoch, Member, MemberState, NodeId, Partitions, QuorumRequest, View};
-use atoll_transport::{Boxed, CallError, Transport, memory::Network};
+use atoll_transport::{BoxFuture, CallError, Transport, memory::Network};
 use atoll_wire::{
-    BucketChange, BucketId, Change, Envelope, Lane, Reply, Request, Role, Write,
-    bucket::{Creation, Properties},
+    BucketChange, BucketId, Channel, Envelope, RegistryChange, Reply, Request, Role, WriteRequest,
+    bucket::{BucketSpec, Properties},
     frame::encode_request,
 };
 use bytes::Bytes;
 
-/// Who we are on the network.
+/// The client's ID on the network.
 const CLIENT: NodeId = NodeId(99);
 
-/// The most that a change of one element may take on its way to one replica.
+/// The maximum size of the frame that replicates a change of one element.
 const FRAME_BYTES_MAX: usize = 1024;
 
-/// Remembers how long the frames were that carry changes to replicas.
-struct Measuring {
+/// A transport that records the size of each replication frame.
+struct MeasuringTransport {
     inner: Arc<dyn Transport>,
     frames: Arc<Mutex<Vec<usize>>>,
 }
 
-impl Transport for Measuring {
-    fn follow(&self, members: &[(NodeId, SocketAddr)]) {
-        self.inner.follow(members);
+impl Transport for MeasuringTransport {
+    fn set_members(&self, members: &[(NodeId, SocketAddr)]) {
+        self.inner.set_members(members);
     }
 
     fn call(
         &self,
         to: NodeId,
-        lane: Lane,
+        channel: Channel,
         envelope: Envelope,
         request: Request,
-    ) -> Boxed<Result<(Epoch, Reply), CallError>> {
+    ) -> BoxFuture<Result<(Epoch, Reply), CallError>> {
         if matches!(request, Request::Replicate(_)) {
             let frame = encode_request(1, &envelope, &request).expect("it is sent");
             let bytes = frame.iter().map(Bytes::len).sum();
-            self.frames.lock().expect("no panic holds it").push(bytes);
+            self.frames.lock().expect("the mutex is not poisoned").push(bytes);
         }
-        self.inner.call(to, lane, envelope, request)
+        self.inner.call(to, channel, envelope, request)
     }
 
-    fn heard_from(&self, node: NodeId) {
-        self.inner.heard_from(node);
+    fn on_peer_activity(&self, node: NodeId) {
+        self.inner.on_peer_activity(node);
     }
 
-    fn meet(&self, node: NodeId, address: SocketAddr) {
-        self.inner.meet(node, address);
+    fn add_provisional_peer(&self, node: NodeId, address: SocketAddr) {
+        self.inner.add_provisional_peer(node, address);
     }
 }
 
-/// Some nodes that all own everything.
-struct Cluster {
+/// A cluster in which every node owns every key.
+struct MeasuredCluster {
     network: Arc<Network>,
     nodes: Vec<Arc<Node>>,
     frames: Arc<Mutex<Vec<usize>>>,
     operations: AtomicU64,
 }
 
-impl Cluster {
-    async fn start(nodes: u32) -> Cluster {
+impl MeasuredCluster {
+    async fn start(nodes: u32) -> MeasuredCluster {
         let address: SocketAddr = "127.0.0.1:1".parse().expect("an address");
         let member = |id| Member {
             id: NodeId(id),
@@ -92,44 +94,49 @@ impl Cluster {
             state: MemberState::Active,
         };
         let partitions = Partitions::new(64).expect("a power of two");
-        let copies = u8::try_from(nodes).expect("few");
+        let copies = u8::try_from(nodes).expect("the number is small");
         let members = (1..=nodes).map(member).collect();
         let view = View::create(ClusterId([7; 16]), partitions, copies, members);
-        let view = Arc::new(view.expect("a good view").0);
+        let view = Arc::new(view.expect("a valid view").0);
         let (network, frames) = (Network::new(), Arc::default());
-        let mut cluster =
-            Cluster { network, nodes: Vec::new(), frames, operations: AtomicU64::default() };
+        let mut cluster = MeasuredCluster {
+            network,
+            nodes: Vec::new(),
+            frames,
+            operations: AtomicU64::default(),
+        };
         for id in 1..=nodes {
             let (disk, _writer) =
-                Disk::on_task(Arc::new(MemoryStore::new()), Duration::ZERO, None).expect("new");
-            let transport = Measuring {
+                CommitQueue::on_task(Arc::new(MemoryStore::new()), Duration::ZERO, None)
+                    .expect("the store opens");
+            let transport = MeasuringTransport {
                 inner: cluster.network.port(NodeId(id)),
                 frames: cluster.frames.clone(),
             };
-            let node = Node::start(Parts {
+            let node = Node::start(NodeParts {
                 id: NodeId(id),
                 view: view.clone(),
-                secret: Secret([3; 32]),
+                secret: ClusterSecret([3; 32]),
                 transport: Arc::new(transport),
                 log: Arc::new(FixedMembers),
                 disk: Arc::new(disk),
                 clock: Arc::new(SimulatedClock::starting_at(1_000_000)),
-                past: Past::None,
+                disk_history: DiskHistory::None,
                 start_id: u64::from(id),
                 hint_limits: HintLimits::default(),
-                collection_period: None,
+                gc_period: None,
                 scrub_period: atoll_node::SCRUB_PERIOD,
                 recovery_delay: atoll_node::RECOVERY_DELAY,
                 unverified_start: atoll_node::UnverifiedStart::Serve,
                 clock_bound: atoll_node::CLOCK_BOUND,
                 certificate: Arc::default(),
             });
-            let node = node.await.expect("memory");
+            let node = node.await.expect("the in-memory store does not fail");
             cluster.network.plug(node.clone());
             cluster.nodes.push(node);
         }
         for node in &cluster.nodes {
-            node.rise().await.expect("memory");
+            node.start_serving().await.expect("the in-memory store does not fail");
         }
         tokio::time::sleep(Duration::from_secs(3)).await;
         cluster
@@ -138,34 +145,41 @@ impl Cluster {
     async fn call(&self, bucket: BucketId, request: Request) -> Reply {
         let operation = u128::from(self.operations.fetch_add(1, Ordering::Relaxed)) + 1;
         let epoch = self.nodes[0].view().epoch();
-        let envelope =
-            Envelope { epoch, left_ms: 5000, operation, bucket, trace: false, role: Role::Client };
-        let call = self.network.port(CLIENT).call(NodeId(1), Lane::Request, envelope, request);
-        call.await.expect("it is up").1
+        let envelope = Envelope {
+            epoch,
+            remaining_ms: 5000,
+            operation,
+            bucket,
+            trace: false,
+            role: Role::Client,
+        };
+        let call = self.network.port(CLIENT).call(NodeId(1), Channel::Request, envelope, request);
+        call.await.expect("the node is up").1
     }
 
     async fn bucket(&self, kind: Kind) -> BucketId {
         let (name, properties) = (format!("of {kind}"), Properties::default());
-        let change = Change::Create(Creation { name, kind, n: None, properties });
+        let change = RegistryChange::Create(BucketSpec { name, kind, n: None, properties });
         let request =
-            Request::BucketChange(BucketChange { change, asked_ms: 0, registry: Bytes::new() });
+            Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() });
         match self.call(BucketId([0; 16]), request).await {
-            Reply::BucketChanged(made) => made.bucket,
-            other => panic!("a creation was answered with {other:?}"),
+            Reply::BucketChanged(created) => created.bucket,
+            other => panic!("unexpected reply to a creation: {other:?}"),
         }
     }
 
     async fn change(&self, bucket: BucketId, operation: &Operation) {
-        let write = Write::new(Bytes::from_static(b"k"), QuorumRequest::default(), operation);
+        let write =
+            WriteRequest::new(Bytes::from_static(b"k"), QuorumRequest::default(), operation);
         match self.call(bucket, Request::Write(write)).await {
             Reply::Written(_) => {}
-            other => panic!("a write was answered with {other:?}"),
+            other => panic!("unexpected reply to a write: {other:?}"),
         }
     }
 
-    /// Lengths of the frames since the last question.
+    /// Returns the sizes of the frames sent since the last call.
     fn frames(&self) -> Vec<usize> {
-        std::mem::take(&mut self.frames.lock().expect("no panic holds it"))
+        std::mem::take(&mut self.frames.lock().expect("the mutex is not poisoned"))
     }
 }
 
@@ -173,15 +187,15 @@ fn element(number: usize) -> Bytes {
     format!("element {number:05}").into()
 }
 
-/// Adding one element to a set of nearly a thousand, or writing one that is there again, sends what changed and no more.
-/// So does an increment of a counter that many sessions have counted on.
+/// Adding a new or existing element to a set of nearly a thousand sends only the delta. The same
+/// holds for incrementing a counter with many sessions.
 #[tokio::test(start_paused = true)]
 async fn one_more_element_takes_less_than_a_kibibyte_per_replica() {
-    let cluster = Cluster::start(3).await;
+    let cluster = MeasuredCluster::start(3).await;
     let set = cluster.bucket(Kind::Set).await;
     let batches: Vec<usize> = (0..ELEMENTS_MAX - 1).collect();
-    for some in batches.chunks(37) {
-        let elements = some.iter().map(|number| element(*number)).collect();
+    for batch in batches.chunks(37) {
+        let elements = batch.iter().map(|number| element(*number)).collect();
         cluster.change(set, &Operation::Add(elements)).await;
     }
     let counter = cluster.bucket(Kind::Counter).await;
@@ -206,23 +220,23 @@ async fn one_more_element_takes_less_than_a_kibibyte_per_replica() {
     }
 }
 
-/// What the coordinator of a change does before anything leaves for others: a cluster of one node.
+/// Uses a single node, so that only the coordinator's local work is measured.
 #[tokio::test(start_paused = true)]
-async fn what_a_coordinator_spends_on_a_change() {
+async fn measure_coordinator_cpu_time_per_change() {
     let changes = std::env::var("ATOLL_CHANGES").map_or(10, |text| text.parse().expect("a number"));
-    let cluster = Cluster::start(1).await;
+    let cluster = MeasuredCluster::start(1).await;
     let set = cluster.bucket(Kind::Set).await;
     println!("{:>9} {:>14}", "elements", "us per change");
     for elements in [1, 100, ELEMENTS_MAX] {
-        let held = (0..elements).map(element).collect::<Vec<_>>();
-        for some in held.chunks(37) {
-            cluster.change(set, &Operation::Add(some.to_vec())).await;
+        let all_elements = (0..elements).map(element).collect::<Vec<_>>();
+        for batch in all_elements.chunks(37) {
+            cluster.change(set, &Operation::Add(batch.to_vec())).await;
         }
-        let began = Instant::now(); // the machine's time: what passes here is work
+        let started_at = Instant::now(); // Real time, which here consists only of CPU work.
         for number in 0..changes {
             cluster.change(set, &Operation::Add(vec![element(number % elements)])).await;
         }
-        let each_us = began.elapsed().as_secs_f64() * 1e6 / changes as f64;
+        let each_us = started_at.elapsed().as_secs_f64() * 1e6 / changes as f64;
         println!("{elements:>9} {each_us:>14.1}");
     }
 }

@@ -1,4 +1,4 @@
-//! A cluster to ask questions of.
+//! An in-memory cluster and client for tests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,91 +10,96 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::{Kind, Operation, Reading, Secret, Sibling, State};
+use atoll_antientropy::{ClusterSecret, CrdtState, Kind, Operation, ReadValue, Sibling};
 use atoll_node::{
-    HintLimits, Node, Parts, Past, SCRUB_PERIOD, SimulatedClock, UnverifiedStart,
+    DiskHistory, HintLimits, Node, NodeParts, SCRUB_PERIOD, SimulatedClock, UnverifiedStart,
     membership::seeded::SeededLog,
     storage::{
-        Space, Store as _, StoreError, Write, commit::Disk, mark::DurableMark, memory::MemoryStore,
-        meta, record::Record, rows,
+        Keyspace, RowWrite, Store as _, StoreError, commit::CommitQueue, mark::DurableMark,
+        memory::MemoryStore, meta, record::StoredRecord, rows,
     },
-    testing::faulty_store::{Faults, FaultyStore},
+    testing::faulty_store::{FaultyStore, StoreFaults},
 };
 use atoll_ring::{
-    ClusterId, Epoch, Level, Member, MemberState, NodeId, Partitions, QuorumRequest, Token, View,
+    ClusterId, ConsistencyLevel, Epoch, Member, MemberState, NodeId, Partitions, QuorumRequest,
+    Token, View,
 };
 use atoll_transport::memory::Network;
 use atoll_wire::{
-    BucketId, Dump, DumpedRow, Effect, Envelope, ErrorCode, Explain, Explained, Failure, Found,
-    Get, Lane, NodeStatus, Outcome, PartitionRepair, Receipt, Repair, RepairQuery, RepairRun,
-    ReplicaReport, Reply, Request, Role, StatusQuery, Stored,
+    BucketId, Channel, DumpRequest, DumpedRow, Envelope, ErrorCode, ExplainReply, ExplainRequest,
+    Failure, GetRequest, NodeStatus, PartitionRepair, ReadRepairMode, ReadResponse, Receipt,
+    RepairQuery, RepairRun, ReplicaOutcome, ReplicaReport, Reply, Request, Role, StatusQuery,
+    WriteEffect, WriteResponse,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 
-/// Nodes n1 to nN with three copies of everything.
-pub struct Cluster {
+/// A simulated cluster of nodes n1 to nN, with three replicas by default.
+pub struct TestCluster {
     pub network: Arc<Network>,
-    /// The first view; nothing here moves.
+    /// The initial view. The harness itself never moves partitions.
     pub view: Arc<View>,
     /// The membership log. It has a majority unless a test takes it away.
     pub log: Arc<SeededLog>,
     stores: BTreeMap<NodeId, Arc<MemoryStore>>,
     marks: BTreeMap<NodeId, DurableMark>,
-    /// What shall go wrong with the disk of a running node.
-    faults: BTreeMap<NodeId, Arc<Faults>>,
+    /// The disk faults of each running node.
+    faults: BTreeMap<NodeId, Arc<StoreFaults>>,
     /// Nodes whose sync takes longer than [`SYNC`].
     slow_disks: BTreeMap<NodeId, Duration>,
-    /// For nodes that are started from now on.
+    /// Applies to nodes that are started afterwards.
     pub hint_limits: HintLimits,
-    /// Likewise.
+    /// Applies to nodes that are started afterwards.
     pub scrub_period: Duration,
-    /// Likewise.
+    /// Applies to nodes that are started afterwards.
     pub unverified_start: UnverifiedStart,
-    /// Likewise. None, as in most tests: tombstones and expired values stay, and can be looked at.
+    /// Applies to nodes that are started afterwards. Most tests use `None`, so that tombstones and
+    /// expired values remain for inspection.
     pub collection_period: Option<Duration>,
-    /// Nodes do not compare what they hold, see [`Cluster::release_exchange`].
-    exchange_held: bool,
-    /// Copies of the buckets that a test has made with fewer copies than there are replicas.
-    pub made: BTreeMap<BucketId, u8>,
-    /// Nodes whose disk was emptied since they last ran.
-    emptied: BTreeSet<NodeId>,
-    /// What machines take for the time of day; equal, unless a test says otherwise.
+    /// True while anti-entropy is paused; see [`TestCluster::enable_anti_entropy`].
+    anti_entropy_paused: bool,
+    /// The N of each bucket that a test has created with fewer replicas than the cluster default.
+    pub bucket_replicas: BTreeMap<BucketId, u8>,
+    /// Nodes whose disk was wiped since they last ran.
+    wiped: BTreeSet<NodeId>,
+    /// The wall clock of each machine. They agree unless a test changes them.
     clocks: BTreeMap<NodeId, Arc<SimulatedClock>>,
     running: BTreeMap<NodeId, (Arc<Node>, JoinHandle<()>)>,
-    /// Starts so far: the incarnation that a node takes, if it needs a new one.
+    /// The number of node starts so far, from which a node's new incarnation is derived.
     starts: u64,
     operations: Arc<AtomicU64>,
 }
 
-/// Who we are on the network. No node has this number.
+/// The client's ID on the network, which no node uses.
 pub const CLIENT: NodeId = NodeId(99);
 
-/// How long a sync takes.
+/// The duration of a disk sync.
 pub const SYNC: Duration = Duration::from_millis(2);
 
-/// A client of the cluster. It owns what it needs, so that it can wait for an answer while nodes come and go.
+/// A client of the cluster. It borrows nothing, so it can wait for a reply while nodes are stopped
+/// and started.
 #[derive(Clone)]
-pub struct Client {
+pub struct TestClient {
     network: Arc<Network>,
     bucket: BucketId,
-    /// Of the view that it plans with.
+    /// The epoch of the client's view.
     epoch: Epoch,
-    /// The cluster's count of operations: each has a number of its own.
+    /// The cluster-wide counter for unique operation IDs.
     operations: Arc<AtomicU64>,
-    /// Whether it wants to see each step.
+    /// Whether requests are traced.
     trace: bool,
-    /// Takes silence for an answer, because messages are lost, or nodes paused.
-    gives_up: bool,
+    /// Whether a missing reply is returned as a failure instead of panicking. Used when messages
+    /// are lost or nodes are paused.
+    tolerates_timeouts: bool,
 }
 
-/// How long a client waits beyond the time it gave its request. Nobody should need it.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The time that a client waits past its request's timeout. It should never be needed.
+const REPLY_GRACE: Duration = Duration::from_secs(5);
 
 /// Settings of one request.
 #[derive(Clone, Debug)]
-pub struct With {
+pub struct RequestOptions {
     pub n: Option<u8>,
     pub r: Option<u8>,
     pub w: Option<u8>,
@@ -102,12 +107,12 @@ pub struct With {
     pub pw: Option<u8>,
     pub dw: Option<u8>,
     pub sloppy: bool,
-    pub repair: Repair,
+    pub repair: ReadRepairMode,
     pub timeout_ms: u32,
 }
 
-/// Majorities of owners, a second.
-pub const DEFAULT: With = With {
+/// Strict majority quorums and a timeout of one second.
+pub const DEFAULT: RequestOptions = RequestOptions {
     n: None,
     r: None,
     w: None,
@@ -115,16 +120,16 @@ pub const DEFAULT: With = With {
     pw: None,
     dw: None,
     sloppy: false,
-    repair: Repair::Async,
+    repair: ReadRepairMode::Async,
     timeout_ms: 1000,
 };
 
-/// As a user finds it: fallbacks may stand in for owners.
-pub const SLOPPY: With = With { sloppy: true, ..DEFAULT };
+/// The defaults that users get: fallbacks may substitute for owners.
+pub const SLOPPY: RequestOptions = RequestOptions { sloppy: true, ..DEFAULT };
 
-impl With {
+impl RequestOptions {
     pub fn quorum(&self) -> QuorumRequest {
-        let level = |count: Option<u8>| count.map(Level::Count);
+        let level = |count: Option<u8>| count.map(ConsistencyLevel::Count);
         QuorumRequest {
             n: self.n,
             r: level(self.r),
@@ -137,34 +142,38 @@ impl With {
     }
 }
 
-pub fn r(r: u8) -> With {
-    With { r: Some(r), ..DEFAULT }
+pub fn r(r: u8) -> RequestOptions {
+    RequestOptions { r: Some(r), ..DEFAULT }
 }
 
-pub fn w(w: u8) -> With {
-    With { w: Some(w), ..DEFAULT }
+pub fn w(w: u8) -> RequestOptions {
+    RequestOptions { w: Some(w), ..DEFAULT }
 }
 
-pub fn sloppy_r(r: u8) -> With {
-    With { r: Some(r), ..SLOPPY }
+pub fn sloppy_r(r: u8) -> RequestOptions {
+    RequestOptions { r: Some(r), ..SLOPPY }
 }
 
-pub fn sloppy_w(w: u8) -> With {
-    With { w: Some(w), ..SLOPPY }
+pub fn sloppy_w(w: u8) -> RequestOptions {
+    RequestOptions { w: Some(w), ..SLOPPY }
 }
 
-impl Cluster {
-    pub async fn start(nodes: u32) -> Cluster {
-        Cluster::start_with(nodes, HintLimits::default()).await
+impl TestCluster {
+    pub async fn start(nodes: u32) -> TestCluster {
+        TestCluster::start_with(nodes, HintLimits::default()).await
     }
 
-    /// A cluster whose nodes keep no more than this for others.
-    pub async fn start_with(nodes: u32, hint_limits: HintLimits) -> Cluster {
-        Cluster::start_of(nodes, 3, hint_limits).await
+    /// Starts a cluster with the given limits on hints.
+    pub async fn start_with(nodes: u32, hint_limits: HintLimits) -> TestCluster {
+        TestCluster::start_with_replicas(nodes, 3, hint_limits).await
     }
 
-    /// A cluster with this many copies of everything.
-    pub async fn start_of(nodes: u32, copies: u8, hint_limits: HintLimits) -> Cluster {
+    /// Starts a cluster with the given number of replicas.
+    pub async fn start_with_replicas(
+        nodes: u32,
+        copies: u8,
+        hint_limits: HintLimits,
+    ) -> TestCluster {
         let address: SocketAddr = "127.0.0.1:1".parse().expect("an address");
         let members = (1..=nodes)
             .map(|id| Member {
@@ -178,8 +187,8 @@ impl Cluster {
             .collect();
         let partitions = Partitions::new(64).expect("a power of two");
         let (view, _) =
-            View::create(ClusterId([7; 16]), partitions, copies, members).expect("a good view");
-        let mut cluster = Cluster {
+            View::create(ClusterId([7; 16]), partitions, copies, members).expect("a valid view");
+        let mut cluster = TestCluster {
             network: Network::new(),
             log: SeededLog::new(view.clone(), 1),
             view: Arc::new(view),
@@ -187,9 +196,9 @@ impl Cluster {
             marks: BTreeMap::new(),
             faults: BTreeMap::new(),
             slow_disks: BTreeMap::new(),
-            exchange_held: true,
-            made: BTreeMap::new(),
-            emptied: BTreeSet::new(),
+            anti_entropy_paused: true,
+            bucket_replicas: BTreeMap::new(),
+            wiped: BTreeSet::new(),
             clocks: (1..=nodes)
                 .map(|id| (NodeId(id), Arc::new(SimulatedClock::starting_at(1_000_000))))
                 .collect(),
@@ -211,101 +220,112 @@ impl Cluster {
         cluster
     }
 
-    /// From now on nodes compare what they hold. Before that reads and hints can be seen alone.
-    pub fn release_exchange(&mut self) {
-        self.exchange_held = false;
-        self.running.values().for_each(|(node, _)| node.hold_exchange(false));
+    /// Enables anti-entropy. It is initially paused so that read repair and hints can be tested in
+    /// isolation.
+    pub fn enable_anti_entropy(&mut self) {
+        self.anti_entropy_paused = false;
+        self.running.values().for_each(|(node, _)| node.pause_anti_entropy(false));
     }
 
-    /// Starts a node on whatever its disk holds.
+    /// Starts a node from its current disk contents.
     pub async fn boot(&mut self, id: NodeId) {
-        self.boot_with(id, Faults::new()).await.expect("memory does not fail");
+        self.boot_with(id, StoreFaults::new()).await.expect("the in-memory store does not fail");
     }
 
     /// Starts a node with a disk that has these faults.
-    pub async fn boot_with(&mut self, id: NodeId, faults: Arc<Faults>) -> Result<(), StoreError> {
+    pub async fn boot_with(
+        &mut self,
+        id: NodeId,
+        faults: Arc<StoreFaults>,
+    ) -> Result<(), StoreError> {
         self.start_only(id, faults).await?;
-        self.node(id).clone().rise().await
+        self.node(id).clone().start_serving().await
     }
 
-    /// Starts a copy of a node somewhere else, while the node serves: it reaches the others, and nobody reaches it. How that
-    /// ends.
-    pub async fn start_beside(&mut self, id: NodeId, copy: &[Write]) -> Result<(), StoreError> {
+    /// Starts a second instance of a running node from a copy of its disk. The instance can reach
+    /// the others but receives no requests. Returns the result of its startup.
+    pub async fn start_duplicate(
+        &mut self,
+        id: NodeId,
+        copy: &[RowWrite],
+    ) -> Result<(), StoreError> {
         let store = MemoryStore::new();
-        store.apply(copy).and_then(|()| store.sync()).expect("memory");
-        let (disk, _writer) = Disk::on_task(Arc::new(store), SYNC, None)?;
-        let node = Node::start(self.parts(id, disk, Past::Whole)).await?;
-        let outcome = node.rise().await;
+        store.apply(copy).and_then(|()| store.sync()).expect("the in-memory store does not fail");
+        let (disk, _writer) = CommitQueue::on_task(Arc::new(store), SYNC, None)?;
+        let node = Node::start(self.parts(id, disk, DiskHistory::Intact)).await?;
+        let outcome = node.start_serving().await;
         node.halt();
         outcome
     }
 
-    async fn start_only(&mut self, id: NodeId, faults: Arc<Faults>) -> Result<(), StoreError> {
+    async fn start_only(&mut self, id: NodeId, faults: Arc<StoreFaults>) -> Result<(), StoreError> {
         let store = Arc::new(FaultyStore::new(self.stores[&id].clone(), faults.clone()));
         let sync = self.slow_disks.get(&id).copied().unwrap_or(SYNC);
-        let (disk, writer) = Disk::on_task(store, sync, Some(self.marks[&id].clone()))?;
-        let past = if self.emptied.remove(&id) {
-            Past::Lost("the data directory is empty".into())
+        let (disk, writer) = CommitQueue::on_task(store, sync, Some(self.marks[&id].clone()))?;
+        let history = if self.wiped.remove(&id) {
+            DiskHistory::Lost("the data directory is empty".into())
         } else if self.faults.contains_key(&id) {
-            Past::Whole
+            DiskHistory::Intact
         } else {
-            Past::None
+            DiskHistory::None
         };
-        let node = Node::start(self.parts(id, disk, past)).await?;
-        node.hold_exchange(self.exchange_held);
-        node.obey(faults.clone());
+        let node = Node::start(self.parts(id, disk, history)).await?;
+        node.pause_anti_entropy(self.anti_entropy_paused);
+        node.set_fault_hooks(faults.clone());
         self.network.plug(node.clone());
         self.running.insert(id, (node, writer));
         self.faults.insert(id, faults);
         Ok(())
     }
 
-    fn parts(&mut self, id: NodeId, disk: Disk, past: Past) -> Parts {
+    fn parts(&mut self, id: NodeId, disk: CommitQueue, history: DiskHistory) -> NodeParts {
         self.starts += 1;
-        Parts {
-            past,
+        NodeParts {
+            disk_history: history,
             start_id: self.starts << 32,
             hint_limits: self.hint_limits,
             scrub_period: self.scrub_period,
             recovery_delay: atoll_node::RECOVERY_DELAY,
             unverified_start: self.unverified_start,
-            collection_period: self.collection_period,
+            gc_period: self.collection_period,
             clock_bound: atoll_node::CLOCK_BOUND,
             id,
             view: self.stored_view(id).unwrap_or_else(|| self.view.clone()),
-            secret: Secret([3; 32]),
+            secret: ClusterSecret([3; 32]),
             transport: self.network.port(id),
-            log: self.log.port(id),
+            log: self.log.handle_for(id),
             disk: Arc::new(disk),
             clock: self.clocks[&id].clone(),
             certificate: Arc::default(),
         }
     }
 
-    /// The view that a node has on its disk.
+    /// Returns the view stored on a node's disk.
     fn stored_view(&self, id: NodeId) -> Option<Arc<View>> {
-        let sealed = self.stores[&id].get(Space::Meta, rows::VIEW).expect("memory")?;
-        let bytes = meta::open(rows::VIEW, &sealed).ok()?; // the node says so itself
+        let sealed = self.stores[&id]
+            .get(Keyspace::Meta, rows::VIEW)
+            .expect("the in-memory store does not fail")?;
+        let bytes = meta::open(rows::VIEW, &sealed).ok()?; // The node reports corruption itself.
         Some(Arc::new(postcard::from_bytes(&bytes).expect("a view")))
     }
 
-    /// Starts a node that may have to wait for others before it serves. Returns at once.
-    pub async fn begin(&mut self, id: NodeId) {
-        self.start_only(id, Faults::new()).await.expect("memory does not fail");
+    /// Starts a node without waiting for it to serve, which may depend on other nodes.
+    pub async fn boot_in_background(&mut self, id: NodeId) {
+        self.start_only(id, StoreFaults::new()).await.expect("the in-memory store does not fail");
         let node = self.node(id).clone();
-        tokio::spawn(async move { node.rise().await });
+        tokio::spawn(async move { node.start_serving().await });
     }
 
-    /// Power loss: the node is gone, and so is all its disk had not synced.
+    /// Simulates a power loss: the node stops and loses all unsynced data.
     pub fn crash(&mut self, id: NodeId) {
         self.crash_keeping(id, 0);
     }
 
-    /// Power loss that spares the first few batches of what was not synced.
+    /// Simulates a power loss that preserves the first `batches` unsynced batches.
     pub fn crash_keeping(&mut self, id: NodeId, batches: usize) {
         self.network.unplug(id);
         if self.log.leader() == Some(id) {
-            self.log.lead(None); // whoever proposes next leads
+            self.log.set_leader(None); // The next node to propose becomes the leader.
         }
         if let Some((node, writer)) = self.running.remove(&id) {
             node.halt();
@@ -314,7 +334,7 @@ impl Cluster {
         self.stores[&id].crash(batches);
     }
 
-    /// Power loss of several nodes.
+    /// Simulates a power loss of several nodes.
     pub fn crash_all(&mut self, nodes: &[NodeId]) {
         nodes.iter().for_each(|node| self.crash(*node));
     }
@@ -322,15 +342,17 @@ impl Cluster {
     /// Starts several nodes at the same time.
     pub async fn boot_all(&mut self, nodes: &[NodeId]) {
         for node in nodes {
-            self.start_only(*node, Faults::new()).await.expect("memory does not fail");
+            self.start_only(*node, StoreFaults::new())
+                .await
+                .expect("the in-memory store does not fail");
         }
-        let rising = nodes.iter().map(|node| self.node(*node).rise());
-        for risen in join_all(rising).await {
-            risen.expect("memory does not fail");
+        let startups = nodes.iter().map(|node| self.node(*node).start_serving());
+        for result in join_all(startups).await {
+            result.expect("the in-memory store does not fail");
         }
     }
 
-    /// The nodes that run.
+    /// Returns the running nodes.
     pub fn up(&self) -> Vec<NodeId> {
         self.running.keys().copied().collect()
     }
@@ -341,34 +363,38 @@ impl Cluster {
         self.boot(id).await;
     }
 
-    /// Stops a node in order. It still hears requests: whoever calls had not noticed yet.
+    /// Stops a node gracefully. It stays connected, as if its peers had not noticed yet.
     pub async fn stop(&self, id: NodeId) {
-        self.running[&id].0.stop().await.expect("memory does not fail");
+        self.running[&id].0.stop().await.expect("the in-memory store does not fail");
     }
 
-    /// Everything a node's disk holds, as a backup would take it.
-    pub fn backup(&self, id: NodeId) -> Vec<Write> {
-        let rows = |space| self.stores[&id].scan(space, b"", None, usize::MAX).expect("memory");
+    /// Returns all rows on a node's disk, as a file-level backup would.
+    pub fn backup(&self, id: NodeId) -> Vec<RowWrite> {
+        let rows = |space| {
+            self.stores[&id]
+                .scan(space, b"", None, usize::MAX)
+                .expect("the in-memory store does not fail")
+        };
         let write = |space| {
-            rows(space).into_iter().map(move |(row, value)| Write {
+            rows(space).into_iter().map(move |(row, value)| RowWrite {
                 space,
                 row,
                 value: Some(value),
             })
         };
-        Space::ALL.into_iter().flat_map(write).collect()
+        Keyspace::ALL.into_iter().flat_map(write).collect()
     }
 
-    /// Puts an older copy in the place of a node's disk, with all that lies beside the store.
-    pub fn restore(&mut self, id: NodeId, backup: &[Write]) {
+    /// Replaces a node's disk with an older copy, including the durable mark.
+    pub fn restore(&mut self, id: NodeId, backup: &[RowWrite]) {
         self.marks.insert(id, DurableMark::in_memory());
         self.lose_tail(id, backup);
     }
 
-    /// As if the journal had lost whatever came after this copy. The mark beside the store stays.
-    pub fn lose_tail(&mut self, id: NodeId, copy: &[Write]) {
+    /// Simulates the loss of the WAL tail after this copy. The durable mark is unchanged.
+    pub fn lose_tail(&mut self, id: NodeId, copy: &[RowWrite]) {
         let store = MemoryStore::new();
-        store.apply(copy).and_then(|()| store.sync()).expect("memory");
+        store.apply(copy).and_then(|()| store.sync()).expect("the in-memory store does not fail");
         self.stores.insert(id, Arc::new(store));
     }
 
@@ -376,12 +402,12 @@ impl Cluster {
     pub fn wipe(&mut self, id: NodeId) {
         self.crash(id);
         self.restore(id, &[]);
-        self.emptied.insert(id);
+        self.wiped.insert(id);
     }
 
-    /// Says of an emptied disk that it has never been used.
-    pub fn call_new(&mut self, id: NodeId) {
-        self.emptied.remove(&id);
+    /// Declares that a wiped disk has never been used.
+    pub fn mark_as_new(&mut self, id: NodeId) {
+        self.wiped.remove(&id);
         self.faults.remove(&id);
     }
 
@@ -390,7 +416,7 @@ impl Cluster {
         tokio::time::sleep(Duration::from_secs(3)).await;
     }
 
-    /// Nothing passes between this node and the other nodes; clients still reach it.
+    /// Cuts all links between this node and the other nodes. Clients can still reach it.
     pub fn isolate(&self, id: NodeId) {
         for other in self.others(id) {
             self.network.cut(id, other);
@@ -400,12 +426,13 @@ impl Cluster {
 
     pub fn rejoin(&self, id: NodeId) {
         for other in self.others(id) {
-            self.network.mend(id, other);
-            self.network.mend(other, id);
+            self.network.heal(id, other);
+            self.network.heal(other, id);
         }
     }
 
-    /// Nothing passes between these nodes and the others; clients still reach all.
+    /// Partitions the network between these nodes and the others. Clients can still reach all
+    /// nodes.
     pub fn split(&self, side: &[NodeId]) {
         for (near, far) in self.links(side) {
             self.network.cut(near, far);
@@ -413,12 +440,12 @@ impl Cluster {
         }
     }
 
-    /// Every link carries again, at once.
+    /// Restores all links and removes their delays.
     pub fn heal(&self) {
         for near in self.stores.keys() {
             for far in self.stores.keys() {
-                self.network.mend(*near, *far);
-                self.network.slow(*near, *far, Duration::ZERO);
+                self.network.heal(*near, *far);
+                self.network.set_delay(*near, *far, Duration::ZERO);
             }
         }
     }
@@ -432,18 +459,18 @@ impl Cluster {
         self.stores.keys().copied().filter(|other| *other != id).collect()
     }
 
-    /// The node at work.
+    /// Returns a running node.
     pub fn node(&self, id: NodeId) -> &Arc<Node> {
         &self.running[&id].0
     }
 
-    /// A machine's clock, which goes on while no node runs there.
+    /// Returns a machine's clock, which keeps running while its node is down.
     pub fn clock(&self, id: NodeId) -> &SimulatedClock {
         &self.clocks[&id]
     }
 
     /// The faults of a running node's disk.
-    pub fn faults(&self, id: NodeId) -> &Faults {
+    pub fn faults(&self, id: NodeId) -> &StoreFaults {
         &self.faults[&id]
     }
 
@@ -455,13 +482,13 @@ impl Cluster {
         BucketId::default_bucket(self.view.bucket_n())
     }
 
-    /// How many copies a bucket keeps: as many as there are replicas, unless it was made with fewer.
+    /// Returns the N of a bucket.
     pub fn copies(&self, bucket: BucketId) -> u8 {
-        self.made.get(&bucket).copied().unwrap_or(self.view.bucket_n())
+        self.bucket_replicas.get(&bucket).copied().unwrap_or(self.view.bucket_n())
     }
 
     pub fn owners(&self, key: &str) -> Vec<NodeId> {
-        let token = Token::of(&self.bucket().0, key.as_bytes());
+        let token = Token::for_key(&self.bucket().0, key.as_bytes());
         self.view.owners(self.view.partition(token)).all()
     }
 
@@ -470,16 +497,16 @@ impl Cluster {
         *self.stores.keys().find(|node| !owners.contains(node)).expect("more nodes than copies")
     }
 
-    /// Who stands in for the owners of a key, the first one first.
+    /// Returns the fallbacks of a key in preference order.
     pub fn fallbacks(&self, key: &str) -> Vec<NodeId> {
-        let token = Token::of(&self.bucket().0, key.as_bytes());
+        let token = Token::for_key(&self.bucket().0, key.as_bytes());
         let order = self.view.preference(self.view.partition(token));
         let owners = self.owners(key);
         order.filter(|node| !owners.contains(node)).collect()
     }
 
-    /// Keys with the owners and fallbacks of this one, itself the first.
-    pub fn neighbours(&self, key: &str, count: usize) -> Vec<String> {
+    /// Returns keys with the same owners and fallbacks as `key`, starting with `key` itself.
+    pub fn keys_in_same_partition(&self, key: &str, count: usize) -> Vec<String> {
         let others = (0..).map(|number| format!("{key}{number}"));
         let near = others.filter(|other| self.row(other)[..2] == self.row(key)[..2]);
         std::iter::once(key.to_owned()).chain(near).take(count).collect()
@@ -487,31 +514,36 @@ impl Cluster {
 
     /// The row of a key.
     pub fn row(&self, key: &str) -> Bytes {
-        let token = Token::of(&self.bucket().0, key.as_bytes());
+        let token = Token::for_key(&self.bucket().0, key.as_bytes());
         rows::data(self.view.partition(token), token, self.bucket(), key.as_bytes())
     }
 
-    /// What a node's disk holds of a key, as bytes.
+    /// Returns the raw record of a key on a node's disk.
     pub fn on_disk(&self, id: NodeId, key: &str) -> Option<Bytes> {
-        self.stores[&id].get(Space::Data, &self.row(key)).expect("memory")
+        self.stores[&id]
+            .get(Keyspace::Data, &self.row(key))
+            .expect("the in-memory store does not fail")
     }
 
-    /// What a node's disk holds of a key, without the note beside it.
-    pub fn state(&self, id: NodeId, key: &str) -> Option<State> {
-        let record = Record::decode(&self.row(key), &self.on_disk(id, key)?);
-        Some(record.expect("undamaged").state)
+    /// Returns the state of a key on a node's disk, without its dot note.
+    pub fn state(&self, id: NodeId, key: &str) -> Option<CrdtState> {
+        let record = StoredRecord::decode(&self.row(key), &self.on_disk(id, key)?);
+        Some(record.expect("the record is intact").state)
     }
 
-    /// What a node's disk holds of a key for an owner.
-    pub fn hint(&self, id: NodeId, target: NodeId, key: &str) -> Option<State> {
+    /// Returns the hint that a node stores for a key on behalf of `target`.
+    pub fn hint(&self, id: NodeId, target: NodeId, key: &str) -> Option<CrdtState> {
         let row = rows::hint(target, &self.row(key));
-        let value = self.stores[&id].get(Space::Hints, &row).expect("memory")?;
-        let record = Record::decode(&row, &value);
-        Some(record.expect("undamaged").state)
+        let value = self.stores[&id]
+            .get(Keyspace::Hints, &row)
+            .expect("the in-memory store does not fail")?;
+        let record = StoredRecord::decode(&row, &value);
+        Some(record.expect("the record is intact").state)
     }
 
-    /// The owners of a key hold the same state, with these values, and nobody holds a hint.
-    pub async fn assert_whole(&self, key: &str, expected: &[&str]) {
+    /// Asserts that all owners store the same state with the expected values, and that no hints
+    /// remain.
+    pub async fn assert_converged(&self, key: &str, expected: &[&str]) {
         for owner in self.owners(key) {
             let state = self.state(owner, key).unwrap_or_else(unknown);
             assert_eq!(texts(&state), expected, "{key} at {owner}");
@@ -521,7 +553,7 @@ impl Cluster {
         assert_eq!(self.hints().await, 0, "hints");
     }
 
-    /// Hints kept by the nodes that run.
+    /// Returns the total number of hints on the running nodes.
     pub async fn hints(&self) -> u64 {
         let mut hints = 0;
         for node in self.up() {
@@ -530,28 +562,28 @@ impl Cluster {
         hints
     }
 
-    /// An operator decides that what is left of a key's partition on this node is all there is.
+    /// Accepts data loss in a key's partition on one node, as an operator would.
     pub async fn accept_loss(&self, via: NodeId, key: &str) {
-        let token = Token::of(&self.bucket().0, key.as_bytes());
+        let token = Token::for_key(&self.bucket().0, key.as_bytes());
         let partition = Some(self.view.partition(token).0);
         let run = Request::RepairRun(RepairRun { partition, accept_loss: true });
-        self.client().call(via, run, 1000).await.expect("it is up");
+        self.client().call(via, run, 1000).await.expect("the node is up");
     }
 
-    pub fn client(&self) -> Client {
+    pub fn client(&self) -> TestClient {
         self.client_of(self.bucket())
     }
 
-    /// A client that speaks about another bucket.
-    pub fn client_of(&self, bucket: BucketId) -> Client {
+    /// Returns a client for the given bucket.
+    pub fn client_of(&self, bucket: BucketId) -> TestClient {
         let (epoch, operations) = (self.view.epoch(), self.operations.clone());
-        Client {
+        TestClient {
             network: self.network.clone(),
             bucket,
             epoch,
             operations,
             trace: false,
-            gives_up: false,
+            tolerates_timeouts: false,
         }
     }
 
@@ -561,9 +593,9 @@ impl Cluster {
         key: &str,
         value: &str,
         context: &Bytes,
-        with: &With,
-    ) -> Result<Stored, Failure> {
-        self.client().put(via, key, value, context, with).await
+        options: &RequestOptions,
+    ) -> Result<WriteResponse, Failure> {
+        self.client().put(via, key, value, context, options).await
     }
 
     pub async fn delete(
@@ -571,24 +603,31 @@ impl Cluster {
         via: NodeId,
         key: &str,
         context: &Bytes,
-        with: &With,
-    ) -> Result<Stored, Failure> {
-        self.client().delete(via, key, context, with).await
+        options: &RequestOptions,
+    ) -> Result<WriteResponse, Failure> {
+        self.client().delete(via, key, context, options).await
     }
 
-    pub async fn get(&self, via: NodeId, key: &str, with: &With) -> Result<Found, Failure> {
-        self.client().get(via, key, with).await
+    pub async fn get(
+        &self,
+        via: NodeId,
+        key: &str,
+        options: &RequestOptions,
+    ) -> Result<ReadResponse, Failure> {
+        self.client().get(via, key, options).await
     }
 
-    /// All raw states that a node shows of a partition, page by page, and how many pages they were.
-    pub async fn dump(&self, of: NodeId, partition: u16, hints: bool) -> (Vec<DumpedRow>, usize) {
+    /// Returns all raw states of a partition on a node, and the number of pages.
+    pub async fn dump(&self, node: NodeId, partition: u16, hints: bool) -> (Vec<DumpedRow>, usize) {
         let (mut all, mut pages): (Vec<DumpedRow>, _) = (Vec::new(), 0);
         loop {
             let after = all.last().map(|last| last.row.clone()).unwrap_or_default();
-            let dump = Request::Dump(Dump { partition, hints, after });
-            let reply = self.client().call(of, dump, 1000).await.expect("it is up");
-            let Reply::Dumped(page) = reply else { panic!("a dump was answered with {reply:?}") };
-            all.extend(page.read().expect("a page"));
+            let dump = Request::Dump(DumpRequest { partition, hints, after });
+            let reply = self.client().call(node, dump, 1000).await.expect("the node is up");
+            let Reply::Dumped(page) = reply else {
+                panic!("unexpected reply to a dump: {reply:?}")
+            };
+            all.extend(page.decode_rows().expect("a page"));
             pages += 1;
             if !page.more {
                 return (all, pages);
@@ -597,18 +636,18 @@ impl Cluster {
     }
 
     pub async fn status(&self, via: NodeId) -> NodeStatus {
-        self.says_of_itself(via).await.expect("it is not about to end")
+        self.try_status(via).await.expect("the node is not stopping")
     }
 
-    /// How repair stands on a node, partition by partition.
+    /// Returns the repair status of each partition on a node.
     pub async fn repair_status(&self, via: NodeId) -> Vec<PartitionRepair> {
         match self.client().call(via, Request::RepairStatus(RepairQuery {}), 1000).await {
-            Ok(Reply::RepairStatus(report)) => report.read().expect("a report"),
-            other => panic!("a query for the state of repair was answered with {other:?}"),
+            Ok(Reply::RepairStatus(report)) => report.decode_partitions().expect("a report"),
+            other => panic!("unexpected reply to a repair status query: {other:?}"),
         }
     }
 
-    /// Makes a node compare now; the number of partitions it will compare.
+    /// Starts anti-entropy on a node and returns the number of partitions that it will compare.
     pub async fn repair_run(&self, via: NodeId, partition: Option<u16>) -> u32 {
         match self
             .client()
@@ -616,46 +655,51 @@ impl Cluster {
             .await
         {
             Ok(Reply::RepairRun(started)) => started.partitions,
-            other => panic!("a demand to compare was answered with {other:?}"),
+            other => panic!("unexpected reply to a repair request: {other:?}"),
         }
     }
 
-    /// As [`Cluster::status`], for a node that may be about to end.
-    pub async fn says_of_itself(&self, via: NodeId) -> Result<NodeStatus, Failure> {
+    /// Like [`TestCluster::status`], for a node that may be stopping.
+    pub async fn try_status(&self, via: NodeId) -> Result<NodeStatus, Failure> {
         match self.client().call(via, Request::Status(StatusQuery {}), 1000).await? {
             Reply::Status(status) => Ok(*status),
-            other => panic!("a status query was answered with {other:?}"),
+            other => panic!("unexpected reply to a status query: {other:?}"),
         }
     }
 }
 
-impl Client {
-    /// The same, and it wants to see each step.
-    pub fn traced(self) -> Client {
-        Client { trace: true, ..self }
+impl TestClient {
+    /// Enables tracing.
+    pub fn traced(self) -> TestClient {
+        TestClient { trace: true, ..self }
     }
 
-    /// What a node says would happen.
-    pub async fn explain(&self, via: NodeId, key: &str, with: &With) -> Result<Explained, Failure> {
+    /// Returns a node's explanation of how a request would be executed.
+    pub async fn explain(
+        &self,
+        via: NodeId,
+        key: &str,
+        options: &RequestOptions,
+    ) -> Result<ExplainReply, Failure> {
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let asked = Request::Explain(Explain { key, quorum: with.quorum() });
-        match self.call(via, asked, with.timeout_ms).await? {
+        let request = Request::Explain(ExplainRequest { key, quorum: options.quorum() });
+        match self.call(via, request, options.timeout_ms).await? {
             Reply::Explained(explained) => Ok(*explained),
-            other => panic!("a question what would happen was answered with {other:?}"),
+            other => panic!("unexpected reply to an explain request: {other:?}"),
         }
     }
 
-    /// The same client, who speaks of another bucket.
-    pub fn in_bucket(&self, bucket: BucketId) -> Client {
-        Client { bucket, ..self.clone() }
+    /// Returns a copy of this client for another bucket.
+    pub fn in_bucket(&self, bucket: BucketId) -> TestClient {
+        TestClient { bucket, ..self.clone() }
     }
 
-    /// The same client, who knows that some answers will never come.
-    pub fn who_gives_up(&self) -> Client {
-        Client { gives_up: true, ..self.clone() }
+    /// Returns a copy of this client that tolerates missing replies.
+    pub fn tolerating_timeouts(&self) -> TestClient {
+        TestClient { tolerates_timeouts: true, ..self.clone() }
     }
 
-    /// A number that no other operation has.
+    /// Returns a unique operation ID.
     pub fn next_operation(&self) -> u128 {
         u128::from(self.operations.fetch_add(1, Ordering::Relaxed)) + 1
     }
@@ -669,7 +713,7 @@ impl Client {
         self.call_as(self.next_operation(), via, request, left_ms).await
     }
 
-    /// Calls under the number of an operation: whoever repeats one gives the number that it had.
+    /// Sends a request with the given operation ID. A retry passes the original ID.
     pub async fn call_as(
         &self,
         operation: u128,
@@ -679,28 +723,29 @@ impl Client {
     ) -> Result<Reply, Failure> {
         let envelope = Envelope {
             epoch: self.epoch,
-            left_ms,
+            remaining_ms: left_ms,
             operation,
             bucket: self.bucket,
             trace: self.trace,
             role: Role::Client,
         };
-        let call = self.network.port(CLIENT).call(via, Lane::Request, envelope, request);
+        let call = self.network.port(CLIENT).call(via, Channel::Request, envelope, request);
         let left = Duration::from_millis(left_ms.into());
-        let patience = if self.gives_up { left } else { left + PATIENCE };
-        let answer = match tokio::time::timeout(patience, call).await {
+        let wait_limit = if self.tolerates_timeouts { left } else { left + REPLY_GRACE };
+        let answer = match tokio::time::timeout(wait_limit, call).await {
             Ok(answer) => answer,
-            Err(_) if self.gives_up => {
-                let failure = Failure::refused(ErrorCode::DeadlinePassed, "nobody has answered");
-                return Err(Failure { effect: Effect::Unknown, ..failure });
+            Err(_) if self.tolerates_timeouts => {
+                let failure = Failure::refused(ErrorCode::DeadlinePassed, "no reply");
+                return Err(Failure { effect: WriteEffect::Unknown, ..failure });
             }
-            Err(_) => panic!("no answer came in time"),
+            Err(_) => panic!("timed out waiting for a reply"),
         };
         match answer {
             Ok((_, Reply::Failed(failure))) => Err(*failure),
             Ok((_, reply)) => Ok(reply),
             Err(error) => {
-                let effect = if error.not_sent() { Effect::NotApplied } else { Effect::Unknown };
+                let effect =
+                    if error.not_sent() { WriteEffect::NotApplied } else { WriteEffect::Unknown };
                 let failure = Failure::refused(ErrorCode::NoOwnerReachable, error.to_string());
                 Err(Failure { effect, ..failure })
             }
@@ -713,11 +758,11 @@ impl Client {
         key: &str,
         value: &str,
         context: &Bytes,
-        with: &With,
-    ) -> Result<Stored, Failure> {
+        options: &RequestOptions,
+    ) -> Result<WriteResponse, Failure> {
         let value = Bytes::copy_from_slice(value.as_bytes());
         let put = Operation::Put { value, expires_ms: None };
-        self.change(via, key, &put, context, with).await
+        self.change(via, key, &put, context, options).await
     }
 
     pub async fn delete(
@@ -725,9 +770,9 @@ impl Client {
         via: NodeId,
         key: &str,
         context: &Bytes,
-        with: &With,
-    ) -> Result<Stored, Failure> {
-        self.change(via, key, &Operation::Clear, context, with).await
+        options: &RequestOptions,
+    ) -> Result<WriteResponse, Failure> {
+        self.change(via, key, &Operation::Clear, context, options).await
     }
 
     pub async fn change(
@@ -736,64 +781,69 @@ impl Client {
         key: &str,
         operation: &Operation,
         context: &Bytes,
-        with: &With,
-    ) -> Result<Stored, Failure> {
+        options: &RequestOptions,
+    ) -> Result<WriteResponse, Failure> {
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let write = atoll_wire::Write::new(key, with.quorum(), operation);
-        let write = atoll_wire::Write { context: context.clone(), ..write };
-        match self.call(via, Request::Write(write), with.timeout_ms).await? {
+        let write = atoll_wire::WriteRequest::new(key, options.quorum(), operation);
+        let write = atoll_wire::WriteRequest { context: context.clone(), ..write };
+        match self.call(via, Request::Write(write), options.timeout_ms).await? {
             Reply::Written(stored) => Ok(stored),
-            other => panic!("a write was answered with {other:?}"),
+            other => panic!("unexpected reply to a write: {other:?}"),
         }
     }
 
-    pub async fn get(&self, via: NodeId, key: &str, with: &With) -> Result<Found, Failure> {
-        let get = Get {
+    pub async fn get(
+        &self,
+        via: NodeId,
+        key: &str,
+        options: &RequestOptions,
+    ) -> Result<ReadResponse, Failure> {
+        let get = GetRequest {
             key: Bytes::copy_from_slice(key.as_bytes()),
             session: None,
-            quorum: with.quorum(),
-            repair: with.repair,
+            quorum: options.quorum(),
+            repair: options.repair,
             newer_than: None,
         };
-        match self.call(via, Request::Get(get), with.timeout_ms).await? {
+        match self.call(via, Request::Get(get), options.timeout_ms).await? {
             Reply::Found(found) => Ok(found),
-            other => panic!("a get was answered with {other:?}"),
+            other => panic!("unexpected reply to a get: {other:?}"),
         }
     }
 }
 
-/// A key that nobody has heard of.
-pub fn unknown() -> State {
-    State::unknown(Kind::Register)
+/// Returns the state of a key that was never written.
+pub fn unknown() -> CrdtState {
+    CrdtState::unknown(Kind::Register)
 }
 
-/// No context: concurrent with everything.
+/// Returns an empty context, which makes a write concurrent with all others.
 pub fn blind() -> Bytes {
     Bytes::new()
 }
 
 /// The values of a read, as text, sorted.
-pub fn values(found: &Found) -> Vec<String> {
-    texts_of(Reading::decode(&found.reading).expect("a reading"))
+pub fn values(found: &ReadResponse) -> Vec<String> {
+    texts_of(ReadValue::decode(&found.reading).expect("a reading"))
 }
 
 /// The values in a state, as text, sorted.
-pub fn texts(state: &State) -> Vec<String> {
+pub fn texts(state: &CrdtState) -> Vec<String> {
     texts_of(state.read(0))
 }
 
-fn texts_of(reading: Reading) -> Vec<String> {
-    let Reading::Register(siblings) = reading else { panic!("no register: {reading:?}") };
+fn texts_of(reading: ReadValue) -> Vec<String> {
+    let ReadValue::Register(siblings) = reading else { panic!("not a register: {reading:?}") };
     let text = |one: &Sibling| String::from_utf8_lossy(&one.value).into_owned();
     let mut texts: Vec<String> = siblings.iter().map(text).collect();
     texts.sort();
     texts
 }
 
-/// What the receipt says of each node that took part: node, for whom it stands in, outcome.
-pub fn lines(receipt: &Receipt) -> Vec<(NodeId, Option<NodeId>, Outcome)> {
+/// Returns each replica in a receipt as (node, owner that it substitutes for, outcome).
+pub fn replica_outcomes(receipt: &Receipt) -> Vec<(NodeId, Option<NodeId>, ReplicaOutcome)> {
     let line = |report: &ReplicaReport| {
-        (NodeId(report.node), report.stands_in_for.map(NodeId), report.outcome)
+        (NodeId(report.node), report.fallback_for.map(NodeId), report.outcome)
     };
     receipt.replicas.iter().map(line).collect()
 }

@@ -1,58 +1,68 @@
-//! No owner can be reached: fallbacks coordinate, and claim no more than they know.
+//! Writes coordinated by fallbacks while no owner is reachable. Their contexts must not cover
+//! writes that they have not seen.
 
 use std::time::Duration;
 
-use atoll_node::storage::Space;
+use atoll_node::storage::Keyspace;
 use atoll_ring::NodeId;
-use atoll_wire::{Effect, ErrorCode, Outcome};
+use atoll_wire::{ErrorCode, ReplicaOutcome, WriteEffect};
 
 use crate::cluster::{
-    Cluster, DEFAULT, SLOPPY, With, blind, lines, r, sloppy_r, sloppy_w, texts, values, w,
+    DEFAULT, RequestOptions, SLOPPY, TestCluster, blind, r, replica_outcomes, sloppy_r, sloppy_w,
+    texts, values, w,
 };
 
-/// All owners are down. Fallbacks coordinate, whichever node is asked, and it is as if an owner had: what a context has
-/// seen is replaced, what it has not stays beside it, and a delete takes what it saw. The owners then get exactly that.
+/// Whichever node receives the request, the semantics are the same as with an owner: values covered
+/// by the context are replaced, others remain as siblings, and a delete removes only what it
+/// covers. The owners later receive exactly that state.
 #[tokio::test(start_paused = true)]
 async fn fallbacks_coordinate_when_all_owners_are_down() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = TestCluster::start(5).await;
     let (owners, fallbacks) = (cluster.owners("k"), cluster.fallbacks("k"));
     let (first, second) = (fallbacks[0], fallbacks[1]);
-    let old = cluster.put(owners[0], "k", "old", &blind(), &w(3)).await.expect("up");
+    let old = cluster.put(owners[0], "k", "old", &blind(), &w(3)).await.expect("the owners are up");
     cluster.crash_all(&owners);
     cluster.settle().await;
 
-    let stored = cluster.put(second, "k", "a", &old.context, &SLOPPY).await.expect("fallbacks");
-    assert_eq!(stored.receipt.coordinator, first.0, "writes meet at the first fallback");
-    let stands_in = |node, owner| (node, Some(owner), Outcome::Durable);
+    let stored =
+        cluster.put(second, "k", "a", &old.context, &SLOPPY).await.expect("the fallbacks are up");
+    assert_eq!(stored.receipt.coordinator, first.0, "the first fallback coordinates all writes");
+    let fallback_line = |node, owner| (node, Some(owner), ReplicaOutcome::Durable);
     let expected = [
-        (owners[0], None, Outcome::Down),
-        (owners[1], None, Outcome::Down),
-        (owners[2], None, Outcome::Down),
-        stands_in(first, owners[0]),
-        stands_in(second, owners[1]),
+        (owners[0], None, ReplicaOutcome::Down),
+        (owners[1], None, ReplicaOutcome::Down),
+        (owners[2], None, ReplicaOutcome::Down),
+        fallback_line(first, owners[0]),
+        fallback_line(second, owners[1]),
     ];
-    assert_eq!(lines(&stored.receipt), expected);
+    assert_eq!(replica_outcomes(&stored.receipt), expected);
     let strict = cluster.put(second, "k", "no", &blind(), &DEFAULT).await.expect_err("no owner");
-    assert_eq!((strict.code, strict.effect), (ErrorCode::NoOwnerReachable, Effect::NotApplied));
-    for too_many in [sloppy_w(3), With { pw: Some(1), ..sloppy_w(2) }] {
-        let failure = cluster.put(second, "k", "no", &blind(), &too_many).await.expect_err("two");
-        assert_eq!(failure.effect, Effect::NotApplied);
+    assert_eq!(
+        (strict.code, strict.effect),
+        (ErrorCode::NoOwnerReachable, WriteEffect::NotApplied)
+    );
+    for too_many in [sloppy_w(3), RequestOptions { pw: Some(1), ..sloppy_w(2) }] {
+        let failure = cluster
+            .put(second, "k", "no", &blind(), &too_many)
+            .await
+            .expect_err("only two fallbacks are up");
+        assert_eq!(failure.effect, WriteEffect::NotApplied);
     }
 
     let b = cluster.put(first, "k", "b", &stored.context, &SLOPPY).await.expect("replaces a");
-    cluster.put(second, "k", "c", &blind(), &SLOPPY).await.expect("beside b");
-    cluster.crash(first); // and its next event stands alone
+    cluster.put(second, "k", "c", &blind(), &SLOPPY).await.expect("a sibling of b");
+    cluster.crash(first); // After a crash, its next event covers only its own dot.
     cluster.boot(first).await;
     cluster.settle().await;
-    cluster.put(second, "k", "d", &blind(), &SLOPPY).await.expect("beside b and c");
-    cluster.stop(first).await; // and its next event extends from the last one
+    cluster.put(second, "k", "d", &blind(), &SLOPPY).await.expect("a sibling of b and c");
+    cluster.stop(first).await; // After a clean stop, its next event extends the previous one.
     cluster.crash(first);
     cluster.boot(first).await;
     cluster.settle().await;
-    cluster.put(first, "k", "e", &blind(), &SLOPPY).await.expect("beside b, c and d");
+    cluster.put(first, "k", "e", &blind(), &SLOPPY).await.expect("a sibling of b, c and d");
     let found = cluster.get(second, "k", &sloppy_r(2)).await.expect("two hints");
     assert_eq!(values(&found), ["b", "c", "d", "e"]);
-    let gone = cluster.delete(second, "k", &b.context, &SLOPPY).await.expect("b only");
+    let gone = cluster.delete(second, "k", &b.context, &SLOPPY).await.expect("deletes only b");
     assert_eq!(gone.receipt.coordinator, first.0);
 
     cluster.boot(owners[1]).await;
@@ -60,20 +70,22 @@ async fn fallbacks_coordinate_when_all_owners_are_down() {
     assert_eq!(texts(&cluster.state(owners[1], "k").expect("hinted")), ["c", "d", "e"]);
     cluster.boot_all(&[owners[0], owners[2]]).await;
     cluster.settle().await;
-    let found = cluster.get(owners[2], "k", &r(3)).await.expect("up");
-    assert_eq!(values(&found), ["c", "d", "e"], "nothing comes back");
+    let found = cluster.get(owners[2], "k", &r(3)).await.expect("the owners are up");
+    assert_eq!(values(&found), ["c", "d", "e"], "no deleted value is resurrected");
     cluster.settle().await;
-    cluster.assert_whole("k", &["c", "d", "e"]).await;
+    cluster.assert_converged("k", &["c", "d", "e"]).await;
 }
 
-/// As long as one owner can be reached it coordinates, whichever node is asked, and fallbacks only stand in.
+/// A reachable owner coordinates whichever node receives the request, and fallbacks only store
+/// hints.
 #[tokio::test(start_paused = true)]
-async fn a_fallback_leaves_the_coordination_to_an_owner() {
-    let mut cluster = Cluster::start(5).await;
+async fn fallback_does_not_coordinate_while_an_owner_is_reachable() {
+    let mut cluster = TestCluster::start(5).await;
     let (owners, fallbacks) = (cluster.owners("k"), cluster.fallbacks("k"));
     for up in (1..=3).rev() {
         for via in owners[..up].iter().chain(&fallbacks) {
-            let stored = cluster.put(*via, "k", "v", &blind(), &SLOPPY).await.expect("up");
+            let stored =
+                cluster.put(*via, "k", "v", &blind(), &SLOPPY).await.expect("the owners are up");
             assert!(owners.contains(&NodeId(stored.receipt.coordinator)), "{up} up, via {via}");
         }
         assert_eq!(cluster.hints().await == 0, up == 3);
@@ -82,109 +94,136 @@ async fn a_fallback_leaves_the_coordination_to_an_owner() {
     }
 }
 
-/// On each side of a split another fallback coordinates the same key, while all owners are away. Both histories are kept.
+/// While all owners are down, a different fallback coordinates the key on each side of a network
+/// partition.
 #[tokio::test(start_paused = true)]
-async fn two_fallbacks_coordinate_in_a_split() {
-    let mut cluster = Cluster::start(5).await;
+async fn writes_through_two_partitioned_fallbacks_are_all_preserved() {
+    let mut cluster = TestCluster::start(5).await;
     let (owners, fallbacks) = (cluster.owners("k"), cluster.fallbacks("k"));
-    let old = cluster.put(owners[0], "k", "old", &blind(), &w(3)).await.expect("up");
+    let old = cluster.put(owners[0], "k", "old", &blind(), &w(3)).await.expect("the owners are up");
     cluster.crash_all(&owners);
     cluster.split(&fallbacks[..1]);
     cluster.settle().await;
     for (fallback, side) in fallbacks.iter().zip(["left", "right"]) {
         let one = &sloppy_w(1);
-        let first = cluster.put(*fallback, "k", side, &old.context, one).await.expect("itself");
+        let first = cluster
+            .put(*fallback, "k", side, &old.context, one)
+            .await
+            .expect("the node stores it locally");
         assert_eq!(first.receipt.coordinator, fallback.0);
         let next = format!("{side} again");
-        cluster.put(*fallback, "k", &next, &first.context, one).await.expect("itself");
-        cluster.put(*fallback, "k", side, &blind(), one).await.expect("itself");
+        cluster
+            .put(*fallback, "k", &next, &first.context, one)
+            .await
+            .expect("the node stores it locally");
+        cluster.put(*fallback, "k", side, &blind(), one).await.expect("the node stores it locally");
     }
     cluster.heal();
     cluster.boot_all(&owners).await;
     cluster.settle().await;
-    cluster.get(owners[0], "k", &r(3)).await.expect("hints are for the first owner; this mends");
+    cluster
+        .get(owners[0], "k", &r(3))
+        .await
+        .expect("hints go to the first owner; this read repairs the others");
     cluster.settle().await;
-    cluster.assert_whole("k", &["left", "left again", "right", "right again"]).await;
+    cluster.assert_converged("k", &["left", "left again", "right", "right again"]).await;
 }
 
-/// The same fallback coordinates, stands in for an owner that is back and coordinates again. Its events extend from its
-/// own last one only, and what came from others in between stays.
+/// A fallback coordinates, then stores hints for a write coordinated by a returning owner, then
+/// coordinates again. Its events extend only its own previous one, so other writes in between are
+/// preserved.
 #[tokio::test(start_paused = true)]
-async fn a_fallback_that_coordinated_and_stood_in_claims_only_its_own() {
-    let mut cluster = Cluster::start(5).await;
+async fn fallback_event_covers_only_its_own_earlier_writes() {
+    let mut cluster = TestCluster::start(5).await;
     let (owners, fallbacks) = (cluster.owners("k"), cluster.fallbacks("k"));
     cluster.crash_all(&owners);
     cluster.settle().await;
-    cluster.put(fallbacks[0], "k", "a", &blind(), &SLOPPY).await.expect("fallbacks");
+    cluster.put(fallbacks[0], "k", "a", &blind(), &SLOPPY).await.expect("the fallbacks are up");
     cluster.boot(owners[1]).await;
     cluster.settle().await;
-    let stored = cluster.put(owners[1], "k", "b", &blind(), &sloppy_w(3)).await.expect("both");
-    assert!(lines(&stored.receipt).contains(&(fallbacks[0], Some(owners[0]), Outcome::Durable)));
+    let stored = cluster
+        .put(owners[1], "k", "b", &blind(), &sloppy_w(3))
+        .await
+        .expect("both fallbacks are up");
+    assert!(replica_outcomes(&stored.receipt).contains(&(
+        fallbacks[0],
+        Some(owners[0]),
+        ReplicaOutcome::Durable
+    )));
     cluster.crash(owners[1]);
     cluster.settle().await;
-    let stored = cluster.put(fallbacks[0], "k", "c", &blind(), &SLOPPY).await.expect("fallbacks");
+    let stored =
+        cluster.put(fallbacks[0], "k", "c", &blind(), &SLOPPY).await.expect("the fallbacks are up");
     assert_eq!(stored.receipt.coordinator, fallbacks[0].0);
-    let hint = cluster.hint(fallbacks[0], owners[0], "k").expect("kept");
+    let hint = cluster.hint(fallbacks[0], owners[0], "k").expect("it is stored");
     assert_eq!(texts(&hint), ["a", "b", "c"]);
     cluster.boot(owners[0]).await;
     cluster.settle().await;
     assert!(
         cluster.hint(fallbacks[0], owners[0], "k").is_none(),
-        "delivered, and its note with it"
+        "the hint was delivered and its dot note removed"
     );
     cluster.crash(owners[0]);
     cluster.settle().await;
-    cluster.put(fallbacks[0], "k", "d", &blind(), &SLOPPY).await.expect("fallbacks");
+    cluster.put(fallbacks[0], "k", "d", &blind(), &SLOPPY).await.expect("the fallbacks are up");
     cluster.boot_all(&owners).await;
     cluster.settle().await;
-    cluster.get(owners[0], "k", &r(3)).await.expect("up");
+    cluster.get(owners[0], "k", &r(3)).await.expect("the owners are up");
     cluster.settle().await;
-    cluster.assert_whole("k", &["a", "b", "c", "d"]).await;
+    cluster.assert_converged("k", &["a", "b", "c", "d"]).await;
 }
 
-/// A fallback acknowledges through another one and loses its own copy: its disk was slower than the power loss. Its next
-/// event must not claim what it has forgotten. (Trusting the note from before loses "lost here".)
+/// A fallback's write is acknowledged by another fallback, and a power loss then destroys its own
+/// unsynced copy. Its next event must not cover that write. (Trusting the dot note from before the
+/// crash would lose "lost here".)
 #[tokio::test(start_paused = true)]
-async fn a_fallback_claims_nothing_it_may_have_forgotten() {
-    let mut cluster = Cluster::start(5).await;
+async fn fallback_event_does_not_cover_writes_lost_in_a_crash() {
+    let mut cluster = TestCluster::start(5).await;
     let (owners, fallbacks) = (cluster.owners("k"), cluster.fallbacks("k"));
     cluster.crash_all(&owners);
     cluster.crash(fallbacks[0]);
     cluster.boot_slow(fallbacks[0], Duration::from_millis(100)).await;
     cluster.settle().await;
     let one = &sloppy_w(1);
-    cluster.put(fallbacks[0], "k", "base", &blind(), &sloppy_w(2)).await.expect("both");
+    cluster
+        .put(fallbacks[0], "k", "base", &blind(), &sloppy_w(2))
+        .await
+        .expect("both fallbacks are up");
     cluster.put(fallbacks[0], "k", "lost here", &blind(), one).await.expect("the other is faster");
     cluster.crash(fallbacks[0]);
     cluster.boot(fallbacks[0]).await;
     cluster.settle().await;
-    let forgot = cluster.hint(fallbacks[0], owners[0], "k").expect("the first one");
-    assert_eq!(texts(&forgot), ["base"]);
-    cluster.put(fallbacks[0], "k", "after", &blind(), &sloppy_w(2)).await.expect("both");
+    let surviving_hint = cluster.hint(fallbacks[0], owners[0], "k").expect("the first one");
+    assert_eq!(texts(&surviving_hint), ["base"]);
+    cluster
+        .put(fallbacks[0], "k", "after", &blind(), &sloppy_w(2))
+        .await
+        .expect("both fallbacks are up");
     cluster.boot_all(&owners).await;
     cluster.settle().await;
-    cluster.get(owners[0], "k", &r(3)).await.expect("up");
+    cluster.get(owners[0], "k", &r(3)).await.expect("the owners are up");
     cluster.settle().await;
-    cluster.assert_whole("k", &["after", "base", "lost here"]).await;
+    cluster.assert_converged("k", &["after", "base", "lost here"]).await;
 }
 
-/// A fallback coordinates again and again, other keys and the writes of others in between. Its events extend from its
-/// last one, so the context of the key, and with it the token, does not grow. (It would if the note were lost when the
-/// hint takes in somebody else's write.)
+/// A fallback coordinates repeatedly, interleaved with other keys and other coordinators. Each of
+/// its events extends the previous one, so the key's context and token do not grow. (They would if
+/// the dot note were lost when another node's write is merged into the hint.)
 #[tokio::test(start_paused = true)]
 async fn the_context_of_a_busy_fallback_stays_short() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = TestCluster::start(5).await;
     let (owners, fallbacks) = (cluster.owners("k"), cluster.fallbacks("k"));
-    let keys = cluster.neighbours("k", 2);
+    let keys = cluster.keys_in_same_partition("k", 2);
     cluster.crash_all(&owners);
-    cluster.network.cut(fallbacks[0], owners[0]); // so that its hint stays
+    cluster.network.cut(fallbacks[0], owners[0]); // Prevent delivery of its hint.
     cluster.settle().await;
     let mut context = blind();
     for number in 0..5 {
         for key in &keys {
-            let with = if key == "k" { &context } else { &blind() };
-            let put = cluster.put(fallbacks[0], key, &number.to_string(), with, &SLOPPY).await;
-            let stored = put.expect("fallbacks");
+            let key_context = if key == "k" { &context } else { &blind() };
+            let put =
+                cluster.put(fallbacks[0], key, &number.to_string(), key_context, &SLOPPY).await;
+            let stored = put.expect("the fallbacks are up");
             assert_eq!(stored.receipt.coordinator, fallbacks[0].0);
             if key == "k" {
                 context = stored.context;
@@ -194,52 +233,57 @@ async fn the_context_of_a_busy_fallback_stays_short() {
         cluster.settle().await;
         let stored = cluster.put(owners[1], "k", "other", &context, &sloppy_w(3)).await;
         let stored = stored.expect("both fallbacks");
-        assert!(lines(&stored.receipt).contains(&(
+        assert!(replica_outcomes(&stored.receipt).contains(&(
             fallbacks[0],
             Some(owners[0]),
-            Outcome::Durable
+            ReplicaOutcome::Durable
         )));
         context = stored.context;
         cluster.stop(owners[1]).await;
         cluster.crash(owners[1]);
         cluster.settle().await;
     }
-    let hint = cluster.hint(fallbacks[0], owners[0], "k").expect("kept");
-    let of = |node: NodeId| hint.context().iter().filter(|it| it.actor.node == node.0).count();
-    assert_eq!(of(fallbacks[0]), 1);
-    assert_eq!(of(owners[1]), 5, "one incarnation per start that reached two of four peers");
+    let hint = cluster.hint(fallbacks[0], owners[0], "k").expect("it is stored");
+    let intervals_of =
+        |node: NodeId| hint.context().iter().filter(|it| it.actor.node == node.0).count();
+    assert_eq!(intervals_of(fallbacks[0]), 1);
+    assert_eq!(
+        intervals_of(owners[1]),
+        5,
+        "one incarnation per start that reached two of four peers"
+    );
 }
 
-/// The only owner that is up has a damaged record of the key. It takes part in the write, whoever coordinates: what it
-/// acknowledges it keeps. When the others are back it fetches what it has lost.
+/// The only live owner has a corrupt record of the key. It still takes part in the write with any
+/// coordinator, and stores what it acknowledges. It repairs the lost data when the other owners
+/// return.
 #[tokio::test(start_paused = true)]
-async fn a_damaged_record_keeps_nobody_from_writing() {
-    for asked in 0..2 {
-        let mut cluster = Cluster::start(5).await;
+async fn corrupt_record_does_not_block_writes() {
+    for via_index in 0..2 {
+        let mut cluster = TestCluster::start(5).await;
         let (owners, fallbacks) = (cluster.owners("k"), cluster.fallbacks("k"));
-        let old = cluster.put(owners[0], "k", "old", &blind(), &w(3)).await.expect("up");
-        cluster.stop(owners[0]).await; // or it would know by heart what it replaces
+        let old =
+            cluster.put(owners[0], "k", "old", &blind(), &w(3)).await.expect("the owners are up");
+        cluster.stop(owners[0]).await; // Restart it to clear its causal cache.
         cluster.crash(owners[0]);
         cluster.boot_all(&owners[..1]).await;
         cluster.settle().await;
         cluster.crash_all(&owners[1..]);
         cluster.settle().await;
-        assert!(cluster.store(owners[0]).damage(Space::Data, &cluster.row("k")));
-        let via = [owners[0], fallbacks[0]][asked];
+        assert!(cluster.store(owners[0]).damage(Keyspace::Data, &cluster.row("k")));
+        let via = [owners[0], fallbacks[0]][via_index];
         let put = cluster.put(via, "k", "v", &old.context, &SLOPPY).await;
         let stored = put.unwrap_or_else(|failure| panic!("via {via}: {failure}"));
-        assert!(
-            stored.receipt.replicas.iter().any(|replica| {
-                (replica.node, replica.outcome) == (owners[0].0, Outcome::Durable)
-            })
-        );
-        assert_eq!(cluster.status(owners[0]).await.keys_in_doubt, 1);
+        assert!(stored.receipt.replicas.iter().any(|replica| {
+            (replica.node, replica.outcome) == (owners[0].0, ReplicaOutcome::Durable)
+        }));
+        assert_eq!(cluster.status(owners[0]).await.unverified_keys, 1);
         cluster.boot_all(&owners[1..]).await;
         cluster.settle().await;
-        let found = cluster.get(owners[1], "k", &r(2)).await.expect("two undamaged owners");
+        let found = cluster.get(owners[1], "k", &r(2)).await.expect("two owners are intact");
         assert_eq!(values(&found), ["v"]);
         tokio::time::sleep(Duration::from_secs(130)).await;
-        assert_eq!(cluster.status(owners[0]).await.keys_in_doubt, 0);
-        cluster.assert_whole("k", &["v"]).await;
+        assert_eq!(cluster.status(owners[0]).await.unverified_keys, 0);
+        cluster.assert_converged("k", &["v"]).await;
     }
 }

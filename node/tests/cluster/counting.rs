@@ -1,37 +1,41 @@
-//! Counting with nothing kept at the client, and numbers of operations: what is repeated counts once, and what is not a
-//! repetition is never taken for one.
+//! Counters without client state, and operation IDs: a retry counts once, and a different change is
+//! never mistaken for a retry.
 
 use atoll_antientropy::{Kind, Operation};
 use atoll_ring::NodeId;
-use atoll_wire::{Effect, ErrorCode, Failure, Stored};
+use atoll_wire::{ErrorCode, Failure, WriteEffect, WriteResponse};
 
 use crate::{
-    bucket::{Bucket, Said, Shown, add, counted, once, put, shown, update},
-    cluster::{Cluster, With, r, w},
+    bucket::{
+        TestBucket, VisibleValue, WriteParams, add, once, put, session_increment, update,
+        visible_value,
+    },
+    cluster::{RequestOptions, TestCluster, r, w},
 };
 
 const KEY: &str = "k";
 
-/// A change with a number of its own.
-async fn numbered(
-    bucket: &Bucket,
+/// Applies a change with an explicit operation ID.
+async fn change_with_id(
+    bucket: &TestBucket,
     via: NodeId,
     key: &str,
     operation: &Operation,
-    number: u128,
-    with: &With,
-) -> Result<Stored, Failure> {
-    let said = Said { operation: Some(number), ..Said::nothing() };
-    bucket.change(via, key, operation, &said, with).await
+    operation_id: u128,
+    options: &RequestOptions,
+) -> Result<WriteResponse, Failure> {
+    let params = WriteParams { operation: Some(operation_id), ..WriteParams::none() };
+    bucket.change(via, key, operation, &params, options).await
 }
 
-/// A client that remembered how far it had counted was set back, and its increments were acknowledged and lost. Now a client
-/// need not remember anything: hundreds of them, each of which counts once and is gone, through every node and over crashes,
-/// are all counted, and leave an entry per coordinator and crash and not one each.
+/// Regression test: a client's running total was rolled back, and its increments were acknowledged
+/// but lost. Clients now need no state. Hundreds of one-shot clients, using every node and spanning
+/// crashes, are all counted, and the counter stores one entry per coordinator and crash instead of
+/// one per client.
 #[tokio::test(start_paused = true)]
 async fn counters_need_no_client_state() {
-    let mut cluster = Cluster::start(5).await;
-    let bucket = Bucket::create(&cluster, Kind::Counter).await;
+    let mut cluster = TestCluster::start(5).await;
+    let bucket = TestBucket::create(&cluster, Kind::Counter).await;
     let owners = bucket.owners(KEY);
     let mut expected = 0;
     for owner in owners.clone() {
@@ -48,22 +52,22 @@ async fn counters_need_no_client_state() {
         cluster.settle().await;
     }
     let found = bucket.find(owners[0], KEY, None, &r(3)).await.expect("all are up");
-    assert_eq!(shown(&found), Shown::Number(expected));
+    assert_eq!(visible_value(&found), VisibleValue::Number(expected));
     let state = bucket.state(&cluster, owners[0], KEY).expect("an owner");
     assert!(state.encode().len() < 500, "{} bytes for 603 clients", state.encode().len());
 }
 
-/// An increment with a number counts once: repeated at another coordinator, at the same time, and after all nodes were off.
+/// The increment is retried concurrently on another coordinator, and again after all nodes restart.
 #[tokio::test(start_paused = true)]
-async fn an_increment_with_a_number_counts_once() {
-    let mut cluster = Cluster::start(5).await;
-    let bucket = Bucket::create(&cluster, Kind::Counter).await;
+async fn increment_with_an_operation_id_counts_once() {
+    let mut cluster = TestCluster::start(5).await;
+    let bucket = TestBucket::create(&cluster, Kind::Counter).await;
     let owners = bucket.owners(KEY);
-    let five = counted(777, 1, 5);
+    let five = session_increment(777, 1, 5);
     let two = w(2);
     let (one, two) = tokio::join!(
-        numbered(&bucket, owners[0], KEY, &five, 777, &two),
-        numbered(&bucket, owners[1], KEY, &five, 777, &two),
+        change_with_id(&bucket, owners[0], KEY, &five, 777, &two),
+        change_with_id(&bucket, owners[1], KEY, &five, 777, &two),
     );
     one.and(two).expect("all are up");
     let nodes = cluster.up();
@@ -71,75 +75,89 @@ async fn an_increment_with_a_number_counts_once() {
     cluster.boot_all(&nodes).await;
     cluster.settle().await;
     for owner in &owners {
-        numbered(&bucket, *owner, KEY, &five, 777, &w(3)).await.expect("a repetition");
-        assert_eq!(bucket.shown(*owner, KEY).await, Shown::Number(5));
+        change_with_id(&bucket, *owner, KEY, &five, 777, &w(3)).await.expect("a retry succeeds");
+        assert_eq!(bucket.read_value(*owner, KEY).await, VisibleValue::Number(5));
     }
 }
 
-/// A script gave two puts one number. Both said "stored", and readers were shown the first alone, because the second was taken
-/// for its repetition. Now it is refused, by every coordinator that knows the first, also after a restart; the first may be
-/// repeated as before, and the number means nothing under another key.
+/// Regression test: two puts with the same operation ID both succeeded, but readers saw only the
+/// first because the second was treated as a retry. Every coordinator that has the first put now
+/// rejects the second, even after a restart. The first can still be retried, and the ID can be
+/// reused on another key.
 #[tokio::test(start_paused = true)]
-async fn one_number_stands_for_one_change() {
+async fn reusing_an_operation_id_for_a_different_change_is_rejected() {
     let field = |value| update(&[("name", Kind::Register, put(value))]);
     let cases = [
         (Kind::Register, put("debit"), vec![put("credit"), Operation::Clear]),
         (Kind::Lww, put("debit"), vec![put("credit"), Operation::Clear]),
         (Kind::Map, field("debit"), vec![field("credit")]),
-        (Kind::Counter, counted(777, 1, 10), vec![counted(777, 1, 99)]),
+        (Kind::Counter, session_increment(777, 1, 10), vec![session_increment(777, 1, 99)]),
     ];
     for (kind, first, others) in cases {
-        let mut cluster = Cluster::start(5).await;
-        let bucket = Bucket::create(&cluster, kind).await;
+        let mut cluster = TestCluster::start(5).await;
+        let bucket = TestBucket::create(&cluster, kind).await;
         let owners = bucket.owners(KEY);
-        numbered(&bucket, owners[0], KEY, &first, 777, &w(3)).await.expect("all are up");
-        let stored = bucket.shown(owners[0], KEY).await;
-        let seen = bucket.find(owners[0], KEY, None, &r(3)).await.expect("up").context;
+        change_with_id(&bucket, owners[0], KEY, &first, 777, &w(3)).await.expect("all are up");
+        let stored = bucket.read_value(owners[0], KEY).await;
+        let read_context =
+            bucket.find(owners[0], KEY, None, &r(3)).await.expect("the owners are up").context;
         cluster.crash(owners[0]);
         cluster.boot(owners[0]).await;
         cluster.settle().await;
         for owner in &owners {
-            for (other, context) in others.iter().flat_map(|one| [(one, None), (one, Some(&seen))])
+            for (other, context) in
+                others.iter().flat_map(|one| [(one, None), (one, Some(&read_context))])
             {
                 let context = context.cloned().unwrap_or_default();
-                let said = Said { operation: Some(777), context, ..Said::nothing() };
-                let refused = bucket.change(*owner, KEY, other, &said, &w(3)).await;
-                let failure = refused.expect_err("another change with the same number");
+                let params = WriteParams { operation: Some(777), context, ..WriteParams::none() };
+                let refused = bucket.change(*owner, KEY, other, &params, &w(3)).await;
+                let failure = refused.expect_err("a different change with the same operation ID");
                 assert_eq!(failure.code, ErrorCode::BadOperation, "{kind}: {failure}");
-                assert_eq!(failure.effect, Effect::NotApplied, "{kind}: {failure}");
-                assert!(failure.detail.contains("one number stands for one change"), "{failure}");
+                assert_eq!(failure.effect, WriteEffect::NotApplied, "{kind}: {failure}");
+                assert!(
+                    failure.detail.contains("already used for a different change"),
+                    "{failure}"
+                );
             }
-            numbered(&bucket, *owner, KEY, &first, 777, &w(3)).await.expect("a repetition");
-            assert_eq!(bucket.shown(*owner, KEY).await, stored, "{kind} through {owner}");
+            change_with_id(&bucket, *owner, KEY, &first, 777, &w(3))
+                .await
+                .expect("a retry succeeds");
+            assert_eq!(bucket.read_value(*owner, KEY).await, stored, "{kind} through {owner}");
         }
-        numbered(&bucket, owners[1], "other", &others[0], 777, &w(3)).await.expect("another key");
-        assert_ne!(bucket.shown(owners[1], "other").await, stored, "{kind}");
+        change_with_id(&bucket, owners[1], "other", &others[0], 777, &w(3))
+            .await
+            .expect("another key");
+        assert_ne!(bucket.read_value(owners[1], "other").await, stored, "{kind}");
     }
 }
 
-/// Two coordinators that do not hear each other take one number for two values. Nobody can refuse the second one, and so
-/// readers are shown both.
+/// Two partitioned coordinators accept the same operation ID for different values. Neither can
+/// reject its write, so readers get both values.
 #[tokio::test(start_paused = true)]
-async fn two_values_under_one_number_are_both_shown() {
-    let cluster = Cluster::start(5).await;
-    let bucket = Bucket::create(&cluster, Kind::Register).await;
+async fn concurrent_values_with_one_operation_id_are_both_returned() {
+    let cluster = TestCluster::start(5).await;
+    let bucket = TestBucket::create(&cluster, Kind::Register).await;
     let owners = bucket.owners(KEY);
     cluster.isolate(owners[0]);
-    numbered(&bucket, owners[0], KEY, &put("debit"), 777, &w(1)).await.expect("alone");
-    numbered(&bucket, owners[1], KEY, &put("credit"), 777, &w(2)).await.expect("two owners");
+    change_with_id(&bucket, owners[0], KEY, &put("debit"), 777, &w(1))
+        .await
+        .expect("the node is isolated");
+    change_with_id(&bucket, owners[1], KEY, &put("credit"), 777, &w(2)).await.expect("two owners");
     cluster.rejoin(owners[0]);
     cluster.settle().await;
-    assert_eq!(bucket.shown(owners[1], KEY).await, Shown::values(&["credit", "debit"]));
+    assert_eq!(bucket.read_value(owners[1], KEY).await, VisibleValue::values(&["credit", "debit"]));
 }
 
-/// What merges is the same whether it is done once or twice, so there a number says nothing and nothing is refused.
+/// Set operations are idempotent anyway, so the operation ID is ignored and nothing is rejected.
 #[tokio::test(start_paused = true)]
-async fn what_merges_needs_no_number() {
-    let cluster = Cluster::start(5).await;
-    let bucket = Bucket::create(&cluster, Kind::Set).await;
+async fn idempotent_operations_ignore_the_operation_id() {
+    let cluster = TestCluster::start(5).await;
+    let bucket = TestBucket::create(&cluster, Kind::Set).await;
     let owners = bucket.owners(KEY);
     for element in ["a", "b"] {
-        numbered(&bucket, owners[0], KEY, &add(&[element]), 777, &w(3)).await.expect("up");
+        change_with_id(&bucket, owners[0], KEY, &add(&[element]), 777, &w(3))
+            .await
+            .expect("the owners are up");
     }
-    assert_eq!(bucket.shown(owners[1], KEY).await, Shown::elements(&["a", "b"]));
+    assert_eq!(bucket.read_value(owners[1], KEY).await, VisibleValue::elements(&["a", "b"]));
 }

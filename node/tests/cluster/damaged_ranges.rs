@@ -1,20 +1,21 @@
-//! Damage that the store reports as key ranges: nothing reads as absent, and replicas repair it.
+//! Corruption that the store reports as key ranges. Affected keys never read as absent, and are
+//! repaired from other replicas.
 
 use std::time::Duration;
 
-use atoll_antientropy::{Kind, Reading};
+use atoll_antientropy::{Kind, ReadValue};
 use atoll_node::{
     HintLimits,
-    storage::{Space, Store, memory::MemoryStore, rows},
+    storage::{Keyspace, Store, memory::MemoryStore, rows},
 };
 use atoll_ring::NodeId;
-use atoll_wire::{ErrorCode, Failure, List, RepairRun, Reply, Request};
+use atoll_wire::{ErrorCode, Failure, ListRequest, RepairRun, Reply, Request};
 use bytes::Bytes;
 use tokio::time::sleep;
 
 use crate::{
-    bucket::{Bucket, Said, once},
-    cluster::{Client, Cluster, DEFAULT, With, blind, r, values, w},
+    bucket::{TestBucket, WriteParams, once},
+    cluster::{DEFAULT, RequestOptions, TestClient, TestCluster, blind, r, values, w},
 };
 
 pub const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -22,35 +23,43 @@ pub const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// Long enough for the recovery delay of a range and then of its keys.
 pub const REPAIR: Duration = Duration::from_secs(200);
 
-/// Loses the records and digests in a range, so that the node cannot tell which keys it held.
+/// Drops the records and digests in a range, so that the node cannot determine which keys it
+/// stored.
 pub fn lose_keys(
     store: &MemoryStore,
     first: &[u8],
     last: Option<&[u8]>,
     older: Option<&MemoryStore>,
 ) {
-    store.lose_rows(Space::Data, first, last, older);
-    store.lose_rows(Space::Digests, first, last, older);
+    store.lose_rows(Keyspace::Data, first, last, older);
+    store.lose_rows(Keyspace::Digests, first, last, older);
 }
 
 /// Writes keys of one partition to all replicas, and returns them in the order of their rows.
-async fn fill(cluster: &Cluster, count: usize, with: &With) -> Vec<String> {
-    let mut keys = cluster.neighbours("k", count);
+async fn fill(cluster: &TestCluster, count: usize, options: &RequestOptions) -> Vec<String> {
+    let mut keys = cluster.keys_in_same_partition("k", count);
     keys.sort_by_key(|key| cluster.row(key));
     for key in &keys {
-        cluster.put(NODES[0], key, key, &blind(), with).await.expect("up");
+        cluster.put(NODES[0], key, key, &blind(), options).await.expect("the owners are up");
     }
     cluster.settle().await;
     keys
 }
 
-async fn count_keys(client: &Client, via: NodeId, with: &With) -> Result<usize, Failure> {
+async fn count_keys(
+    client: &TestClient,
+    via: NodeId,
+    options: &RequestOptions,
+) -> Result<usize, Failure> {
     let (mut page, mut count) = (Bytes::new(), 0);
     loop {
-        let list = List { prefix: Bytes::new(), page, limit: 1000, quorum: with.quorum() };
+        let list =
+            ListRequest { prefix: Bytes::new(), page, limit: 1000, quorum: options.quorum() };
         let reply = client.call(via, Request::List(list), 2000).await?;
-        let Reply::Listed(listed) = reply else { panic!("a listing was answered with {reply:?}") };
-        count += listed.read().expect("keys").len();
+        let Reply::Listed(listed) = reply else {
+            panic!("unexpected reply to a listing: {reply:?}")
+        };
+        count += listed.decode_keys().expect("keys").len();
         page = listed.page;
         if page.is_empty() {
             return Ok(count);
@@ -58,37 +67,37 @@ async fn count_keys(client: &Client, via: NodeId, with: &With) -> Result<usize, 
     }
 }
 
-async fn accept_loss(cluster: &Cluster) {
+async fn accept_loss(cluster: &TestCluster) {
     for node in cluster.up() {
         let run = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
-        cluster.client().call(node, run, 1000).await.expect("up");
+        cluster.client().call(node, run, 1000).await.expect("the owners are up");
     }
     sleep(REPAIR).await;
 }
 
-async fn assert_nothing_quarantined(cluster: &Cluster) {
+async fn assert_nothing_quarantined(cluster: &TestCluster) {
     for node in cluster.up() {
         let status = cluster.status(node).await;
-        assert_eq!((status.quarantined_ranges, status.keys_in_doubt), (0, 0), "{node}");
+        assert_eq!((status.quarantined_ranges, status.unverified_keys), (0, 0), "{node}");
     }
 }
 
-async fn assert_readable(cluster: &Cluster, keys: &[String], with: &With) {
+async fn assert_readable(cluster: &TestCluster, keys: &[String], options: &RequestOptions) {
     for node in cluster.up() {
         for key in keys {
-            let found = cluster.get(node, key, with).await.expect("an intact replica exists");
+            let found = cluster.get(node, key, options).await.expect("an intact replica exists");
             assert_eq!(values(&found), std::slice::from_ref(key), "through {node}");
         }
-        assert_eq!(count_keys(&cluster.client(), node, with).await, Ok(keys.len()), "{node}");
+        assert_eq!(count_keys(&cluster.client(), node, options).await, Ok(keys.len()), "{node}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn damage_to_any_space_is_repaired_whether_found_running_or_at_startup() {
-    let spaces = Space::ALL.map(|space| vec![space]);
-    for lost in spaces.into_iter().chain([vec![Space::Data, Space::Digests]]) {
+    let spaces = Keyspace::ALL.map(|space| vec![space]);
+    for lost in spaces.into_iter().chain([vec![Keyspace::Data, Keyspace::Digests]]) {
         for restarts in [false, true] {
-            let mut cluster = Cluster::start(3).await;
+            let mut cluster = TestCluster::start(3).await;
             let keys = fill(&cluster, 20, &w(3)).await;
             let partition = rows::partition_of_data(&cluster.row(&keys[0])).expect("a data row");
             lost.iter()
@@ -110,7 +119,7 @@ async fn damage_to_any_space_is_repaired_whether_found_running_or_at_startup() {
 /// Each range overlaps one on each other replica, and no key is lost everywhere.
 #[tokio::test(start_paused = true)]
 async fn different_ranges_on_all_replicas_are_repaired() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     let keys = fill(&cluster, 30, &w(3)).await;
     let row = |index: usize| cluster.row(&keys[index]);
     for (node, first, last) in [(0, 0, 14), (1, 10, 24), (2, 20, 29), (2, 0, 4)] {
@@ -121,7 +130,7 @@ async fn different_ranges_on_all_replicas_are_repaired() {
     cluster.crash_all(&NODES);
     cluster.boot_all(&NODES).await;
     assert_eq!(cluster.status(NODES[2]).await.quarantined_ranges, 2, "after a restart");
-    cluster.release_exchange();
+    cluster.enable_anti_entropy();
     sleep(REPAIR).await;
     assert_nothing_quarantined(&cluster).await;
     assert_readable(&cluster, &keys, &r(3)).await;
@@ -130,12 +139,12 @@ async fn different_ranges_on_all_replicas_are_repaired() {
 #[tokio::test(start_paused = true)]
 pub async fn range_lost_on_every_replica_is_corrupt_until_the_loss_is_accepted() {
     for (copies, knows_keys) in [(1, false), (1, true), (3, false), (3, true)] {
-        let mut cluster = Cluster::start_of(3, copies, HintLimits::default()).await;
+        let mut cluster = TestCluster::start_with_replicas(3, copies, HintLimits::default()).await;
         let keys = fill(&cluster, 9, &w(copies)).await;
         let (first, last) = (cluster.row(&keys[3]), cluster.row(&keys[5]));
         for owner in cluster.owners(&keys[0]) {
             match knows_keys {
-                true => cluster.store(owner).lose_rows(Space::Data, &first, Some(&last), None),
+                true => cluster.store(owner).lose_rows(Keyspace::Data, &first, Some(&last), None),
                 false => lose_keys(cluster.store(owner), &first, Some(&last), None),
             }
         }
@@ -151,7 +160,7 @@ pub async fn range_lost_on_every_replica_is_corrupt_until_the_loss_is_accepted()
             }
             cluster.crash_all(&NODES);
             cluster.boot_all(&NODES).await;
-            cluster.release_exchange();
+            cluster.enable_anti_entropy();
             sleep(REPAIR).await;
         }
         let partition = rows::partition_of_data(&first).expect("a data row");
@@ -165,60 +174,66 @@ pub async fn range_lost_on_every_replica_is_corrupt_until_the_loss_is_accepted()
 
 #[tokio::test(start_paused = true)]
 pub async fn listing_includes_keys_whose_records_are_damaged_on_different_replicas() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     let keys = fill(&cluster, 3, &w(3)).await;
     for (node, key) in NODES.into_iter().zip(&keys) {
-        assert!(cluster.store(node).damage(Space::Data, &cluster.row(key)));
+        assert!(cluster.store(node).damage(Keyspace::Data, &cluster.row(key)));
     }
-    // the first listing meets the damaged record, the second one the quarantined key
+    // The first listing encounters the corrupt record, and the second one the quarantined key.
     for node in [NODES, NODES].concat() {
         assert_eq!(count_keys(&cluster.client(), node, &r(1)).await, Ok(3), "{node}");
     }
 }
 
-/// The write comes before the repair, and must not make the stale record look current.
+/// The write happens before the repair, and must not make the stale record look current.
 #[tokio::test(start_paused = true)]
 async fn stale_record_that_reappears_does_not_count_or_erase_a_write() {
     for loses_digests in [false, true] {
-        let cluster = Cluster::start(3).await;
-        cluster.put(NODES[0], "k", "a", &blind(), &w(3)).await.expect("up");
+        let cluster = TestCluster::start(3).await;
+        cluster.put(NODES[0], "k", "a", &blind(), &w(3)).await.expect("the owners are up");
         let older = cluster.store(NODES[0]).copy();
-        cluster.put(NODES[0], "k", "b", &blind(), &w(3)).await.expect("up");
-        cluster.store(NODES[0]).lose_rows(Space::Data, b"", None, Some(&older));
+        cluster.put(NODES[0], "k", "b", &blind(), &w(3)).await.expect("the owners are up");
+        cluster.store(NODES[0]).lose_rows(Keyspace::Data, b"", None, Some(&older));
         if loses_digests {
-            cluster.store(NODES[0]).lose_rows(Space::Digests, b"", None, Some(&older));
+            cluster.store(NODES[0]).lose_rows(Keyspace::Digests, b"", None, Some(&older));
         }
-        cluster.put(NODES[0], "k", "c", &blind(), &w(3)).await.expect("up");
+        cluster.put(NODES[0], "k", "c", &blind(), &w(3)).await.expect("the owners are up");
         let found = cluster.get(NODES[0], "k", &r(1)).await.expect("two are intact");
         assert_eq!(values(&found), ["a", "b", "c"]);
         sleep(REPAIR).await;
-        cluster.assert_whole("k", &["a", "b", "c"]).await;
+        cluster.assert_converged("k", &["a", "b", "c"]).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn increment_on_a_damaged_replica_returns_the_whole_count() {
-    let cluster = Cluster::start(3).await;
-    let counters = Bucket::create(&cluster, Kind::Counter).await;
+async fn increment_on_a_corrupt_replica_returns_the_full_count() {
+    let cluster = TestCluster::start(3).await;
+    let counters = TestBucket::create(&cluster, Kind::Counter).await;
     let owners = counters.owners("k");
-    counters.change(owners[1], "k", &once(41), &Said::nothing(), &w(3)).await.expect("up");
-    assert!(cluster.store(owners[0]).damage(Space::Data, &counters.row("k")));
-    let said = Said { returning: true, ..Said::nothing() };
-    let stored = counters.change(owners[0], "k", &once(1), &said, &DEFAULT).await.expect("up");
-    let reading = Reading::decode(&stored.returned.reading).expect("a reading");
-    assert_eq!(reading, Reading::Counter(42));
+    counters
+        .change(owners[1], "k", &once(41), &WriteParams::none(), &w(3))
+        .await
+        .expect("the owners are up");
+    assert!(cluster.store(owners[0]).damage(Keyspace::Data, &counters.row("k")));
+    let params = WriteParams { returning: true, ..WriteParams::none() };
+    let stored = counters
+        .change(owners[0], "k", &once(1), &params, &DEFAULT)
+        .await
+        .expect("the owners are up");
+    let reading = ReadValue::decode(&stored.returned.reading).expect("a reading");
+    assert_eq!(reading, ReadValue::Counter(42));
 }
 
 #[tokio::test(start_paused = true)]
-async fn wiped_replica_does_not_pass_for_an_intact_copy_of_a_lost_range() {
-    let mut cluster = Cluster::start_of(2, 2, HintLimits::default()).await;
-    cluster.put(NODES[0], "k", "v", &blind(), &w(2)).await.expect("up");
+async fn wiped_replica_is_not_treated_as_an_intact_copy_of_a_lost_range() {
+    let mut cluster = TestCluster::start_with_replicas(2, 2, HintLimits::default()).await;
+    cluster.put(NODES[0], "k", "v", &blind(), &w(2)).await.expect("the owners are up");
     let row = cluster.row("k");
     lose_keys(cluster.store(NODES[0]), &row, Some(&row), None);
     cluster.crash(NODES[1]);
     cluster.wipe(NODES[1]);
     cluster.boot(NODES[1]).await;
-    cluster.release_exchange();
+    cluster.enable_anti_entropy();
     sleep(2 * REPAIR).await;
     for via in cluster.up() {
         let read = cluster.get(via, "k", &r(1)).await;
@@ -228,12 +243,12 @@ async fn wiped_replica_does_not_pass_for_an_intact_copy_of_a_lost_range() {
 
 #[tokio::test(start_paused = true)]
 async fn only_copy_on_a_wiped_node_is_corrupt_until_the_loss_is_accepted() {
-    let mut cluster = Cluster::start_of(3, 1, HintLimits::default()).await;
+    let mut cluster = TestCluster::start_with_replicas(3, 1, HintLimits::default()).await;
     let owner = cluster.owners("k")[0];
-    cluster.put(owner, "k", "v", &blind(), &w(1)).await.expect("up");
+    cluster.put(owner, "k", "v", &blind(), &w(1)).await.expect("the owners are up");
     cluster.wipe(owner);
     cluster.boot(owner).await;
-    cluster.release_exchange();
+    cluster.enable_anti_entropy();
     sleep(REPAIR).await;
     for via in NODES {
         let read = cluster.get(via, "k", &r(1)).await;
@@ -246,10 +261,10 @@ async fn only_copy_on_a_wiped_node_is_corrupt_until_the_loss_is_accepted() {
 
 #[tokio::test(start_paused = true)]
 pub async fn key_stays_quarantined_if_its_quarantine_row_is_lost() {
-    let mut cluster = Cluster::start_of(1, 1, HintLimits::default()).await;
-    cluster.put(NODES[0], "k", "v", &blind(), &w(1)).await.expect("up");
-    assert!(cluster.store(NODES[0]).damage(Space::Data, &cluster.row("k")));
-    for space in [Space::Quarantine, Space::Meta, Space::Mirror, Space::Quarantine] {
+    let mut cluster = TestCluster::start_with_replicas(1, 1, HintLimits::default()).await;
+    cluster.put(NODES[0], "k", "v", &blind(), &w(1)).await.expect("the owners are up");
+    assert!(cluster.store(NODES[0]).damage(Keyspace::Data, &cluster.row("k")));
+    for space in [Keyspace::Quarantine, Keyspace::Meta, Keyspace::Mirror, Keyspace::Quarantine] {
         let read = cluster.get(NODES[0], "k", &r(1)).await;
         assert_eq!(read.expect_err("the only copy is damaged").code, ErrorCode::Corrupt);
         cluster.settle().await;
@@ -260,13 +275,13 @@ pub async fn key_stays_quarantined_if_its_quarantine_row_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-pub async fn loss_of_both_copies_of_the_metadata_is_a_loss_of_memory() {
+pub async fn loss_of_both_metadata_copies_is_treated_as_data_loss() {
     for is_running in [false, true] {
-        let mut cluster = Cluster::start(3).await;
+        let mut cluster = TestCluster::start(3).await;
         let keys = fill(&cluster, 5, &w(3)).await;
         let incarnation = cluster.status(NODES[0]).await.incarnation;
-        for space in [Space::Meta, Space::Mirror] {
-            cluster.store(NODES[0]).lose_rows(space, rows::LEASE, Some(b"leasf"), None);
+        for space in [Keyspace::Meta, Keyspace::Mirror] {
+            cluster.store(NODES[0]).lose_rows(space, rows::RESERVATION, Some(b"leasf"), None);
         }
         if is_running {
             sleep(Duration::from_secs(5)).await;
@@ -276,7 +291,7 @@ pub async fn loss_of_both_copies_of_the_metadata_is_a_loss_of_memory() {
         cluster.boot(NODES[0]).await;
         let renewed = cluster.status(NODES[0]).await.incarnation;
         assert_ne!(renewed, incarnation);
-        cluster.release_exchange();
+        cluster.enable_anti_entropy();
         sleep(REPAIR).await;
         assert_readable(&cluster, &keys, &r(3)).await;
         cluster.crash(NODES[0]);
@@ -287,15 +302,15 @@ pub async fn loss_of_both_copies_of_the_metadata_is_a_loss_of_memory() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_hints_are_no_longer_counted() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     cluster.crash(NODES[2]);
     cluster.put(NODES[0], "k", "v", &blind(), &w(2)).await.expect("two are up");
     cluster.settle().await;
     assert_eq!(cluster.status(NODES[0]).await.hints, 1);
-    cluster.store(NODES[0]).lose_rows(Space::Hints, b"", None, None);
+    cluster.store(NODES[0]).lose_rows(Keyspace::Hints, b"", None, None);
     cluster.boot(NODES[2]).await;
-    cluster.release_exchange();
+    cluster.enable_anti_entropy();
     sleep(REPAIR).await;
     assert_eq!(cluster.status(NODES[0]).await.hints, 0);
-    cluster.assert_whole("k", &["v"]).await;
+    cluster.assert_converged("k", &["v"]).await;
 }

@@ -1,21 +1,22 @@
-//! What was acknowledged is kept; counters are never given twice.
+//! Acknowledged writes are durable, and dot counters are never reused.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use atoll_node::storage::{Space, Store as _, guard::GuardedStore};
+use atoll_node::storage::{Keyspace, Store as _, guard::GuardedStore};
 use atoll_ring::NodeId;
 use atoll_wire::ErrorCode;
 
-use crate::cluster::{Cluster, DEFAULT, With, blind, r, values, w};
+use crate::cluster::{DEFAULT, RequestOptions, TestCluster, blind, r, values, w};
 
-/// All nodes lose power the moment the client has its acknowledgement. Acknowledging before the fsync makes this fail.
+/// All nodes lose power as soon as the client has its acknowledgement. This fails if writes are
+/// acknowledged before the fsync.
 #[tokio::test(start_paused = true)]
 async fn acknowledged_writes_survive_a_power_loss_of_all_nodes() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = TestCluster::start(5).await;
     for number in 0..20 {
         let key = format!("k{number}");
         let via = NodeId(number % 5 + 1);
-        cluster.put(via, &key, "v", &blind(), &DEFAULT).await.expect("up");
+        cluster.put(via, &key, "v", &blind(), &DEFAULT).await.expect("the owners are up");
         for node in 1..=5 {
             cluster.crash(NodeId(node));
         }
@@ -25,15 +26,16 @@ async fn acknowledged_writes_survive_a_power_loss_of_all_nodes() {
         cluster.settle().await;
     }
     for number in 0..20 {
-        let found = cluster.get(NodeId(1), &format!("k{number}"), &r(2)).await.expect("up");
+        let found =
+            cluster.get(NodeId(1), &format!("k{number}"), &r(2)).await.expect("the owners are up");
         assert_eq!(values(&found), ["v"], "k{number}");
     }
 }
 
-/// The issue's own trial: 200 acknowledged writes while any one owner at a time crashes and comes back.
+/// Performs 200 writes while one owner at a time crashes and restarts.
 #[tokio::test(start_paused = true)]
-async fn two_hundred_writes_while_owners_come_and_go() {
-    let mut cluster = Cluster::start(5).await;
+async fn writes_survive_rolling_owner_crashes() {
+    let mut cluster = TestCluster::start(5).await;
     let mut down: Option<NodeId> = None;
     for number in 0..200u32 {
         if number % 7 == 0 {
@@ -47,29 +49,35 @@ async fn two_hundred_writes_while_owners_come_and_go() {
         }
         let via = (1..=5).map(NodeId).find(|node| Some(*node) != down).expect("four are up");
         let key = format!("k{}", number % 40);
-        let seen = cluster.get(via, &key, &r(2)).await.expect("two of three owners are up");
+        let read = cluster.get(via, &key, &r(2)).await.expect("two of three owners are up");
         let value = number.to_string();
-        cluster.put(via, &key, &value, &seen.context, &w(2)).await.expect("two owners are up");
+        cluster.put(via, &key, &value, &read.context, &w(2)).await.expect("two owners are up");
     }
     cluster.boot(down.expect("one is down")).await;
     cluster.settle().await;
     for key in 0..40 {
-        let newest = (0..200u32).filter(|number| number % 40 == key).max().expect("some");
-        let found = cluster.get(NodeId(1), &format!("k{key}"), &r(3)).await.expect("up");
+        let newest = (0..200u32).filter(|number| number % 40 == key).max().expect("not empty");
+        let found =
+            cluster.get(NodeId(1), &format!("k{key}"), &r(3)).await.expect("the owners are up");
         assert_eq!(values(&found), [newest.to_string()], "k{key}");
     }
 }
 
-/// dw=0 is an acknowledgement without a disk, and says so; the same write with the default survives.
+/// With dw=0 a write is acknowledged before it is synced, and the receipt shows this. With a higher
+/// dw the write survives a power loss.
 #[tokio::test(start_paused = true)]
-async fn dw_says_how_many_are_on_disk() {
+async fn write_survives_a_power_loss_only_if_dw_is_positive() {
     for (dw, survives) in [(0, false), (1, true), (2, true)] {
-        let mut cluster = Cluster::start(3).await;
-        let with = With { w: Some(2), dw: Some(dw), ..DEFAULT };
-        // the first write of a partition waits for its lease, which would hide the difference
-        cluster.put(NodeId(1), "k", "first", &blind(), &w(3)).await.expect("up");
-        let seen = cluster.get(NodeId(1), "k", &r(3)).await.expect("up");
-        let stored = cluster.put(NodeId(1), "k", "second", &seen.context, &with).await.expect("up");
+        let mut cluster = TestCluster::start(3).await;
+        let options = RequestOptions { w: Some(2), dw: Some(dw), ..DEFAULT };
+        // The first write to a partition waits for its counter reservation, which would hide the
+        // difference.
+        cluster.put(NodeId(1), "k", "first", &blind(), &w(3)).await.expect("the owners are up");
+        let read = cluster.get(NodeId(1), "k", &r(3)).await.expect("the owners are up");
+        let stored = cluster
+            .put(NodeId(1), "k", "second", &read.context, &options)
+            .await
+            .expect("the owners are up");
         assert_eq!(stored.receipt.durable_needed, dw);
         for node in 1..=3 {
             cluster.crash(NodeId(node));
@@ -78,25 +86,32 @@ async fn dw_says_how_many_are_on_disk() {
             cluster.boot(NodeId(node)).await;
         }
         cluster.settle().await;
-        let found = cluster.get(NodeId(1), "k", &r(3)).await.expect("up");
+        let found = cluster.get(NodeId(1), "k", &r(3)).await.expect("the owners are up");
         let expected = if survives { "second" } else { "first" };
         assert_eq!(values(&found), [expected], "dw={dw}");
     }
 }
 
-/// A dot names one change for ever, however often its node loses power: also when that happens right after the first
-/// acknowledgement, which came before any disk had anything but the lease.
+/// This holds even if the power fails right after the first acknowledgement, when only the counter
+/// reservation is on disk.
 #[tokio::test(start_paused = true)]
-async fn no_dot_is_given_twice() {
-    let mut cluster = Cluster::start(3).await;
+async fn dots_are_never_reused_after_a_crash() {
+    let mut cluster = TestCluster::start(3).await;
     let mut dots = BTreeSet::new();
-    for life in 0..6 {
-        for number in 0..1 + life * 2 {
-            let with = With { w: Some(1), dw: Some(0), ..DEFAULT };
+    for restart in 0..6 {
+        for number in 0..1 + restart * 2 {
+            let options = RequestOptions { w: Some(1), dw: Some(0), ..DEFAULT };
             let key = format!("k{}", number % 3);
-            let stored = cluster.put(NodeId(1), &key, "v", &blind(), &with).await.expect("up");
+            let stored = cluster
+                .put(NodeId(1), &key, "v", &blind(), &options)
+                .await
+                .expect("the owners are up");
             let partition = cluster.row(&key).slice(..2);
-            assert!(dots.insert((partition, stored.dot)), "{:?} again, life {life}", stored.dot);
+            assert!(
+                dots.insert((partition, stored.dot)),
+                "{:?} was reused after restart {restart}",
+                stored.dot
+            );
         }
         cluster.crash(NodeId(1));
         cluster.boot(NodeId(1)).await;
@@ -104,70 +119,72 @@ async fn no_dot_is_given_twice() {
     }
 }
 
-/// A write is acknowledged by the two other owners and lost by its coordinator, whose note is thereby too old. After the
-/// crash the coordinator claims only its own new event: what the others hold of its former life is kept beside it.
-/// (Trusting the note, or extending from what the record contains, loses "lost here".)
+/// The two other owners acknowledge a write that the coordinator then loses in a crash, so its dot
+/// note is outdated. After the restart its next event covers only its own dot, and the earlier
+/// write remains as a sibling. (Trusting the note, or extending from the record's contents, would
+/// lose "lost here".)
 #[tokio::test(start_paused = true)]
-async fn an_unclean_start_claims_nothing_it_may_have_forgotten() {
-    let mut cluster = Cluster::start(3).await;
+async fn write_after_a_crash_does_not_cover_writes_lost_in_the_crash() {
+    let mut cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
-    cluster.stop(owners[0]).await; // in order, which says nothing about the stops after it
+    cluster.stop(owners[0]).await; // A clean stop must not affect how later crashes are handled.
     cluster.crash(owners[0]);
     cluster.boot_slow(owners[0], Duration::from_millis(100)).await;
     cluster.settle().await;
-    cluster.put(owners[0], "k", "base", &blind(), &w(3)).await.expect("up");
+    cluster.put(owners[0], "k", "base", &blind(), &w(3)).await.expect("the owners are up");
     cluster.put(owners[0], "k", "lost here", &blind(), &w(2)).await.expect("the others are faster");
     cluster.crash(owners[0]);
     cluster.boot(owners[0]).await;
     cluster.settle().await;
-    let forgot = cluster.get(owners[0], "k", &r(1)).await.expect("its own copy");
-    assert_eq!(values(&forgot), ["base"]);
-    cluster.put(owners[0], "k", "after", &blind(), &w(3)).await.expect("up");
-    let found = cluster.get(owners[1], "k", &r(3)).await.expect("up");
+    let local_read = cluster.get(owners[0], "k", &r(1)).await.expect("the local replica replies");
+    assert_eq!(values(&local_read), ["base"]);
+    cluster.put(owners[0], "k", "after", &blind(), &w(3)).await.expect("the owners are up");
+    let found = cluster.get(owners[1], "k", &r(3)).await.expect("the owners are up");
     assert_eq!(values(&found), ["after", "base", "lost here"]);
 }
 
-/// Whoever stops in order notes that nothing is missing, and its next life extends from its notes. So from then on it
-/// must not make events that only others keep: its next event of the key would claim, and so erase, them.
+/// A clean stop records that nothing is missing, so the next start trusts the dot notes. The node
+/// must therefore not create events that only other nodes store after that point, because its next
+/// event for the key would cover and erase them.
 #[tokio::test(start_paused = true)]
-async fn after_an_orderly_stop_no_event_is_made() {
-    let mut cluster = Cluster::start(3).await;
+async fn node_rejects_writes_after_a_clean_stop() {
+    let mut cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
-    cluster.put(owners[0], "k", "base", &blind(), &w(3)).await.expect("up");
+    cluster.put(owners[0], "k", "base", &blind(), &w(3)).await.expect("the owners are up");
     cluster.stop(owners[0]).await;
     let late = cluster.put(owners[0], "k", "late", &blind(), &w(2)).await;
     cluster.crash(owners[0]);
     cluster.boot(owners[0]).await;
     cluster.settle().await;
-    cluster.put(owners[0], "k", "next", &blind(), &w(3)).await.expect("up");
-    let found = values(&cluster.get(owners[1], "k", &r(3)).await.expect("up"));
+    cluster.put(owners[0], "k", "next", &blind(), &w(3)).await.expect("the owners are up");
+    let found = values(&cluster.get(owners[1], "k", &r(3)).await.expect("the owners are up"));
     assert!(late.is_err() || found.contains(&"late".into()), "acknowledged and lost: {found:?}");
     assert_eq!(late.expect_err("the node is stopping").code, ErrorCode::Stopping);
 }
 
-/// A lease that reads too low gives counters again, and a start that is forgotten trusts notes that
-/// it must not. So a damaged metadata row is restored from its mirror.
+/// A counter reservation that is too low would reuse counters, and a forgotten unclean start would
+/// trust invalid dot notes. A corrupt metadata row is therefore restored from its mirror.
 #[tokio::test(start_paused = true)]
 async fn damaged_metadata_row_is_repaired_from_its_mirror() {
-    let mut cluster = Cluster::start(3).await;
-    cluster.put(NodeId(1), "k", "v", &blind(), &w(3)).await.expect("up");
+    let mut cluster = TestCluster::start(3).await;
+    cluster.put(NodeId(1), "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     cluster.stop(NodeId(1)).await;
     cluster.crash(NodeId(1));
-    let whole = cluster.store(NodeId(1)).copy();
+    let intact = cluster.store(NodeId(1)).copy();
     let mut rows = Vec::new();
-    for (row, _) in whole.synced(Space::Meta) {
+    for (row, _) in intact.synced(Keyspace::Meta) {
         for (space, is_reported) in
-            [Space::Meta, Space::Mirror].map(|it| [(it, false), (it, true)]).concat()
+            [Keyspace::Meta, Keyspace::Mirror].map(|it| [(it, false), (it, true)]).concat()
         {
-            let store = std::sync::Arc::new(whole.copy());
+            let store = std::sync::Arc::new(intact.copy());
             match is_reported {
                 true => store.lose_rows(space, &row, Some(&row), None),
                 false => assert!(store.damage(space, &row)),
             }
             let guard = GuardedStore::open(store.clone()).expect("one copy is intact");
             assert_eq!(guard.lost(), None);
-            for space in [Space::Meta, Space::Mirror] {
-                assert_eq!(store.get(space, &row), whole.get(Space::Meta, &row), "{row:?}");
+            for space in [Keyspace::Meta, Keyspace::Mirror] {
+                assert_eq!(store.get(space, &row), intact.get(Keyspace::Meta, &row), "{row:?}");
             }
         }
         rows.push(row.escape_ascii().to_string());
@@ -176,21 +193,22 @@ async fn damaged_metadata_row_is_repaired_from_its_mirror() {
     for row in ["sequence", "clean", "unclean-starts"] {
         assert!(rows.iter().any(|name| name == row), "{rows:?} has no {row}");
     }
-    assert!(cluster.store(NodeId(1)).damage(Space::Meta, b"sequence"));
+    assert!(cluster.store(NodeId(1)).damage(Keyspace::Meta, b"sequence"));
     cluster.boot(NodeId(1)).await;
 }
 
-/// With `dw=1` the coordinator's own disk is enough, and no owner hears of the write twice: a second message for each cost as much as
-/// waiting for all disks.
+/// With `dw=1` the coordinator's own disk is enough, so no owner needs a second message for the
+/// fsync. Sending one used to cost as much as waiting for all disks.
 #[tokio::test(start_paused = true)]
-async fn an_fsync_that_nobody_waits_for_is_not_asked_for() {
+async fn message_count_does_not_depend_on_dw() {
     let mut sent = Vec::new();
     for dw in [0, 1, 2] {
-        let cluster = Cluster::start(3).await;
+        let cluster = TestCluster::start(3).await;
         let before = cluster.network.traffic().sent;
-        let with = With { w: Some(2), dw: Some(dw), ..DEFAULT };
-        cluster.put(NodeId(1), "k", "v", &blind(), &with).await.expect("up");
-        tokio::time::sleep(Duration::from_millis(20)).await; // on virtual time: whatever follows has followed
+        let options = RequestOptions { w: Some(2), dw: Some(dw), ..DEFAULT };
+        cluster.put(NodeId(1), "k", "v", &blind(), &options).await.expect("the owners are up");
+        // In virtual time, this lets all follow-up messages be sent.
+        tokio::time::sleep(Duration::from_millis(20)).await;
         sent.push(cluster.network.traffic().sent - before);
     }
     assert_eq!(sent, [sent[0]; 3]);

@@ -1,14 +1,15 @@
-//! Damage to a real disk, under the real engine: what comes of it.
+//! The effects of file corruption on the real storage engine.
 //!
-//! [`image`] makes a store as a power loss leaves it, damages copies of it and opens them; [`journal`] damages the
-//! engine's log in every part of its batches and cuts it everywhere; [`tables`] flips bits in what
-//! lies at rest. A flipped bit costs at most one row, which the store reports as damaged. A lost
-//! tail is noticed because the commit number is behind the mark. Each test prints what led to what.
+//! [`image`] creates a store as a power loss leaves it, and opens corrupted copies of it. [`wal`]
+//! corrupts every field of the WAL's batches and truncates it at many positions. [`tables`] flips
+//! bits in data at rest. A flipped bit costs at most one row, which the store reports as corrupt. A
+//! lost tail is detected because the commit number is behind the durable mark. Each test prints a
+//! table of outcomes.
 //!
 //! ```text
 //! cargo test -p atoll-node-tests engine:: -- --nocapture
 //! ```
 
 mod image;
-mod journal;
 mod tables;
+mod wal;

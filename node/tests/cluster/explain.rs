@@ -1,29 +1,29 @@
-//! What a node says would happen to a request, and that it is so.
+//! Explain requests, and whether their predictions match actual behavior.
 
 use std::time::Duration;
 
 use atoll_antientropy::Operation;
-use atoll_ring::{Consistency, Level, NodeId, Token};
-use atoll_wire::{ErrorCode, Expected, Explained, Health};
+use atoll_ring::{Consistency, ConsistencyLevel, NodeId, Token};
+use atoll_wire::{ErrorCode, ExplainReply, LatencyEstimate, ReplicaHealth};
 
 use crate::{
-    cluster::{Cluster, DEFAULT, SLOPPY, SYNC, With, blind, r, w},
-    fencing::Moving,
+    cluster::{DEFAULT, RequestOptions, SLOPPY, SYNC, TestCluster, blind, r, w},
+    fencing::FencingFixture,
 };
 
 fn ids(nodes: &[NodeId]) -> Vec<u32> {
     nodes.iter().map(|node| node.0).collect()
 }
 
-fn health(explained: &Explained, node: NodeId) -> Health {
-    explained.replica(node.0).expect("it has to do with the key").health.clone()
+fn health(explained: &ExplainReply, node: NodeId) -> ReplicaHealth {
+    explained.replica(node.0).expect("the node is an owner or a fallback").health.clone()
 }
 
-/// Any node knows the place of a key, its owners in their order, the fallbacks in theirs, and fills in what was left out.
-/// Nothing is read or written for it.
+/// Every node reports the key's partition, its owners and fallbacks in order, and the effective
+/// quorum, without reading or writing data.
 #[tokio::test(start_paused = true)]
-async fn every_node_tells_the_same_place() {
-    let cluster = Cluster::start(6).await;
+async fn every_node_explains_the_same_route() {
+    let cluster = TestCluster::start(6).await;
     cluster.put(NodeId(1), "k", "v", &blind(), &DEFAULT).await.expect("all are up");
     cluster.settle().await;
     let sent = || cluster.network.traffic().sent;
@@ -31,45 +31,62 @@ async fn every_node_tells_the_same_place() {
     for via in 1..=6 {
         cluster.status(NodeId(via)).await;
     }
-    let questions_alone = sent() - before;
+    let client_messages = sent() - before;
     let before = sent();
-    let token = Token::of(&cluster.bucket().0, b"k");
+    let token = Token::for_key(&cluster.bucket().0, b"k");
     for via in 1..=6 {
         let via = NodeId(via);
-        let told = cluster.client().explain(via, "k", &SLOPPY).await.expect("up");
-        assert_eq!(told.node, via.0);
-        assert_eq!((told.token, told.partition), (token.0, cluster.view.partition(token).0));
-        assert_eq!((told.owners.clone(), told.joining.clone()), (ids(&cluster.owners("k")), None));
-        assert_eq!(told.fallbacks, ids(&cluster.fallbacks("k")));
-        assert_eq!((told.quorum.n(), told.quorum.r(), told.quorum.w()), (3, 2, 2));
-        assert!(told.places.iter().all(|replica| replica.health == Health::Up), "{told:?}");
-        assert!(told.places.iter().all(|replica| replica.zone == "z1"), "{told:?}");
-        assert_eq!(told.consistency().word(), "eventual");
+        let explanation =
+            cluster.client().explain(via, "k", &SLOPPY).await.expect("the owners are up");
+        assert_eq!(explanation.node, via.0);
+        assert_eq!(
+            (explanation.token, explanation.partition),
+            (token.0, cluster.view.partition(token).0)
+        );
+        assert_eq!(
+            (explanation.owners.clone(), explanation.joining.clone()),
+            (ids(&cluster.owners("k")), None)
+        );
+        assert_eq!(explanation.fallbacks, ids(&cluster.fallbacks("k")));
+        assert_eq!(
+            (explanation.quorum.n(), explanation.quorum.r(), explanation.quorum.w()),
+            (3, 2, 2)
+        );
+        assert!(
+            explanation.replicas.iter().all(|replica| replica.health == ReplicaHealth::Up),
+            "{explanation:?}"
+        );
+        assert!(explanation.replicas.iter().all(|replica| replica.zone == "z1"), "{explanation:?}");
+        assert_eq!(explanation.consistency().as_str(), "eventual");
     }
-    assert_eq!(sent() - before, questions_alone, "nothing passes between nodes");
+    assert_eq!(sent() - before, client_messages, "no messages are sent between nodes");
 }
 
-/// Whoever is down or silent is called so, the tolerances follow, and what they promise is what happens.
 #[tokio::test(start_paused = true)]
-async fn tolerances_follow_the_nodes_and_hold() {
-    let mut cluster = Cluster::start(5).await;
+async fn reported_tolerances_match_behavior_as_owners_fail() {
+    let mut cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
     let via = owners[0];
-    let check = async |cluster: &Cluster, with: With, read: Option<u8>, write: Option<u8>| {
-        let told = cluster.client().explain(via, "k", &with).await.expect("up");
-        let tolerance = told.tolerance();
-        assert_eq!((tolerance.read, tolerance.write), (read, write), "{with:?} {told:?}");
-        let written = cluster.put(via, "k", "v", &blind(), &with).await;
-        assert_eq!(written.is_ok(), write.is_some(), "{with:?} {written:?}");
-        let found = cluster.get(via, "k", &with).await;
-        assert!(found.is_ok() || read.is_none(), "{with:?} {found:?}");
+    let check = async |cluster: &TestCluster,
+                       options: RequestOptions,
+                       read: Option<u8>,
+                       write: Option<u8>| {
+        let explanation =
+            cluster.client().explain(via, "k", &options).await.expect("the owners are up");
+        let tolerance = explanation.tolerance();
+        assert_eq!((tolerance.read, tolerance.write), (read, write), "{options:?} {explanation:?}");
+        let written = cluster.put(via, "k", "v", &blind(), &options).await;
+        assert_eq!(written.is_ok(), write.is_some(), "{options:?} {written:?}");
+        let found = cluster.get(via, "k", &options).await;
+        assert!(found.is_ok() || read.is_none(), "{options:?} {found:?}");
     };
     check(&cluster, DEFAULT, Some(1), Some(1)).await;
     check(&cluster, SLOPPY, Some(1), Some(3)).await;
     cluster.crash(owners[1]);
     cluster.settle().await;
-    let told = cluster.client().explain(via, "k", &DEFAULT).await.expect("up");
-    assert!(matches!(health(&told, owners[1]), Health::Down(_)), "{told:?}");
+    let explanation =
+        cluster.client().explain(via, "k", &DEFAULT).await.expect("the owners are up");
+    assert!(matches!(health(&explanation, owners[1]), ReplicaHealth::Down(_)), "{explanation:?}");
     check(&cluster, DEFAULT, Some(0), Some(0)).await;
     check(&cluster, SLOPPY, Some(0), Some(2)).await;
     cluster.crash(owners[2]);
@@ -78,10 +95,11 @@ async fn tolerances_follow_the_nodes_and_hold() {
     check(&cluster, SLOPPY, None, Some(1)).await;
 }
 
-/// A node that has lost its disk takes writes, and its answers do not count: so it is said, by itself and by others.
+/// A wiped node accepts writes but does not count for reads. Both it and the other nodes report
+/// this.
 #[tokio::test(start_paused = true)]
-async fn doubt_is_told() {
-    let mut cluster = Cluster::start(5).await;
+async fn explain_reports_a_recovering_owner() {
+    let mut cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
     cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("all are up");
     cluster.crash(owners[2]);
@@ -89,107 +107,133 @@ async fn doubt_is_told() {
     cluster.boot(owners[2]).await;
     cluster.settle().await;
     for via in [owners[0], owners[2]] {
-        let told = cluster.client().explain(via, "k", &DEFAULT).await.expect("up");
-        assert_eq!(health(&told, owners[2]), Health::InDoubt, "through {via}");
-        let tolerance = told.tolerance();
+        let explanation =
+            cluster.client().explain(via, "k", &DEFAULT).await.expect("the owners are up");
+        assert_eq!(health(&explanation, owners[2]), ReplicaHealth::Recovering, "through {via}");
+        let tolerance = explanation.tolerance();
         assert_eq!((tolerance.read, tolerance.write), (Some(0), Some(1)), "through {via}");
     }
 }
 
-/// While a partition moves both sets are told, and the numbers hold in both.
+/// The tolerances hold for both owner sets.
 #[tokio::test(start_paused = true)]
-async fn a_move_is_told() {
-    let moving = Moving::start().await;
-    moving.tell(&moving.everybody(), &moving.joint).await;
-    let told = moving.cluster.client().explain(moving.first, "k", &DEFAULT).await.expect("up");
-    assert!(told.owners.contains(&moving.leaving.0) && !told.owners.contains(&moving.joining.0));
-    let joining = told.joining.clone().expect("it moves");
+async fn explain_reports_both_owner_sets_during_a_move() {
+    let moving = FencingFixture::start().await;
+    moving.install_view(&moving.all_nodes(), &moving.joint).await;
+    let explanation = moving
+        .cluster
+        .client()
+        .explain(moving.first, "k", &DEFAULT)
+        .await
+        .expect("the owners are up");
+    assert!(
+        explanation.owners.contains(&moving.leaving.0)
+            && !explanation.owners.contains(&moving.joining.0)
+    );
+    let joining = explanation.joining.clone().expect("it moves");
     assert!(joining.contains(&moving.joining.0) && !joining.contains(&moving.leaving.0));
-    assert_eq!(told.changed_in, moving.joint.epoch().0);
-    assert_eq!(told.places.len(), 4);
-    let tolerance = told.tolerance();
+    assert_eq!(explanation.changed_in, moving.joint.epoch().0);
+    assert_eq!(explanation.replicas.len(), 4);
+    let tolerance = explanation.tolerance();
     assert_eq!((tolerance.read, tolerance.write, tolerance.loss.running), (Some(1), Some(1), 1));
 }
 
-/// What a request should take is what it takes: the second fastest of three owners, with a link of 4 ms and one of 30 ms.
+/// The expected latency is that of the second fastest of three owners, with links of 4 ms and 30
+/// ms.
 #[tokio::test(start_paused = true)]
-async fn expected_times_are_those_that_were_measured() {
-    let cluster = Cluster::start(5).await;
+async fn expected_latencies_match_the_measured_ones() {
+    let cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
-    let fresh = cluster.client().explain(owners[0], "k", &DEFAULT).await.expect("up");
+    let fresh =
+        cluster.client().explain(owners[0], "k", &DEFAULT).await.expect("the owners are up");
     assert_eq!(
         (fresh.expected_read(), fresh.expected_write()),
         (None, None),
         "nothing was measured"
     );
     let ms = Duration::from_millis;
-    for (owner, way) in [(owners[1], ms(4)), (owners[2], ms(30))] {
-        cluster.network.slow(owners[0], owner, way / 2);
-        cluster.network.slow(owner, owners[0], way / 2);
+    for (owner, round_trip) in [(owners[1], ms(4)), (owners[2], ms(30))] {
+        cluster.network.set_delay(owners[0], owner, round_trip / 2);
+        cluster.network.set_delay(owner, owners[0], round_trip / 2);
     }
     for _ in 0..20 {
         cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("all are up");
         cluster.get(owners[0], "k", &r(3)).await.expect("all are up");
     }
-    let told = cluster.client().explain(owners[0], "k", &DEFAULT).await.expect("up");
-    let close = |expected: Option<Expected>, exact: Duration| {
+    let explanation =
+        cluster.client().explain(owners[0], "k", &DEFAULT).await.expect("the owners are up");
+    let close = |expected: Option<LatencyEstimate>, exact: Duration| {
         let expected = expected.expect("measured");
         let found = Duration::from_micros(expected.p50_micros.into());
         assert!(exact <= found && found <= exact * 5 / 4 + ms(1), "{exact:?} {found:?}");
         assert!(expected.samples >= 40, "{expected:?}");
     };
-    close(told.expected_read(), ms(4));
-    close(told.expected_write(), ms(4) + SYNC);
-    let all = With { r: Some(3), w: Some(3), ..DEFAULT };
-    let told = cluster.client().explain(owners[0], "k", &all).await.expect("up");
-    close(told.expected_read(), ms(30));
-    close(told.expected_write(), ms(30) + SYNC);
+    close(explanation.expected_read(), ms(4));
+    close(explanation.expected_write(), ms(4) + SYNC);
+    let all = RequestOptions { r: Some(3), w: Some(3), ..DEFAULT };
+    let explanation =
+        cluster.client().explain(owners[0], "k", &all).await.expect("the owners are up");
+    close(explanation.expected_read(), ms(30));
+    close(explanation.expected_write(), ms(30) + SYNC);
 }
 
-/// Settings that contradict each other, and keys that cannot be, are refused as by a request itself.
+/// Explain rejects them with the same errors as a real request.
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_asked_cannot_be_explained() {
-    let cluster = Cluster::start(3).await;
+async fn explain_rejects_invalid_quorums_and_keys() {
+    let cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    let with = With { r: Some(4), ..DEFAULT };
-    let refused = client.explain(NodeId(1), "k", &with).await.expect_err("r is above n");
+    let options = RequestOptions { r: Some(4), ..DEFAULT };
+    let refused = client.explain(NodeId(1), "k", &options).await.expect_err("r is above n");
     assert_eq!(refused.code, ErrorCode::BadQuorum);
     let refused = client.explain(NodeId(1), "", &DEFAULT).await.expect_err("no key");
     assert_eq!(refused.code, ErrorCode::KeyLength);
-    let told = client.explain(NodeId(1), "k", &DEFAULT).await.expect("up");
-    let strict = Consistency::Strict { r: 2, w: 2, n: 3, without_power: true };
-    assert_eq!(told.consistency(), strict);
+    let explanation = client.explain(NodeId(1), "k", &DEFAULT).await.expect("the owners are up");
+    let strict = Consistency::Strict { r: 2, w: 2, n: 3, after_power_loss: true };
+    assert_eq!(explanation.consistency(), strict);
 }
 
-/// What a bucket says is filled in before anything is explained.
 #[tokio::test(start_paused = true)]
-async fn settings_of_the_bucket_are_filled_in() {
+async fn explain_applies_the_bucket_defaults() {
     use atoll_wire::{
-        BucketChange, Change, Reply, Request,
-        bucket::{Creation, Properties},
+        BucketChange, RegistryChange, Reply, Request,
+        bucket::{BucketSpec, Properties},
     };
-    let cluster = Cluster::start(5).await;
-    let properties =
-        Properties { r: Some(Level::Count(1)), sloppy: Some(false), ..Properties::default() };
-    let creation = Creation {
+    let cluster = TestCluster::start(5).await;
+    let properties = Properties {
+        r: Some(ConsistencyLevel::Count(1)),
+        sloppy: Some(false),
+        ..Properties::default()
+    };
+    let creation = BucketSpec {
         name: "two".into(),
         kind: atoll_antientropy::Kind::Register,
         n: Some(2),
         properties,
     };
-    let change = Change::Create(creation);
-    let asked =
-        Request::BucketChange(BucketChange { change, asked_ms: 0, registry: bytes::Bytes::new() });
-    let created = cluster.client().call(NodeId(1), asked, 1000).await.expect("up");
+    let change = RegistryChange::Create(creation);
+    let request = Request::BucketChange(BucketChange {
+        change,
+        requested_ms: 0,
+        registry: bytes::Bytes::new(),
+    });
+    let created = cluster.client().call(NodeId(1), request, 1000).await.expect("the owners are up");
     let Reply::BucketChanged(created) = created else { panic!("{created:?}") };
     let client = cluster.client().in_bucket(created.bucket);
     let quorum = atoll_ring::QuorumRequest::default();
     let put = Operation::Put { value: "v".into(), expires_ms: None };
-    let write = atoll_wire::Write::new("k".into(), quorum, &put);
-    client.call(NodeId(2), Request::Write(write), 1000).await.expect("up");
-    let asked = Request::Explain(atoll_wire::Explain { key: "k".into(), quorum });
-    let told = client.call(NodeId(3), asked, 1000).await.expect("up");
-    let Reply::Explained(told) = told else { panic!("{told:?}") };
-    assert_eq!((told.bucket_n, told.owners.len(), told.quorum.r(), told.quorum.w()), (2, 2, 1, 2));
-    assert!(!told.quorum.sloppy());
+    let write = atoll_wire::WriteRequest::new("k".into(), quorum, &put);
+    client.call(NodeId(2), Request::Write(write), 1000).await.expect("the owners are up");
+    let request = Request::Explain(atoll_wire::ExplainRequest { key: "k".into(), quorum });
+    let explanation = client.call(NodeId(3), request, 1000).await.expect("the owners are up");
+    let Reply::Explained(explanation) = explanation else { panic!("{explanation:?}") };
+    assert_eq!(
+        (
+            explanation.bucket_n,
+            explanation.owners.len(),
+            explanation.quorum.r(),
+            explanation.quorum.w()
+        ),
+        (2, 2, 1, 2)
+    );
+    assert!(!explanation.quorum.sloppy());
 }

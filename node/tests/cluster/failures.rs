@@ -1,106 +1,124 @@
-//! Errors are honest: what is said about the state is what the state is.
+//! The effect reported in an error matches what was actually stored.
 
 use std::time::Duration;
 
 use atoll_node::{
-    storage::{Room, commit::QUEUED_BYTES_MAX},
-    testing::faulty_store::Deed,
+    storage::{DiskCapacity, commit::QUEUED_BYTES_MAX},
+    testing::faulty_store::StoreOperation,
 };
 use atoll_ring::NodeId;
-use atoll_wire::{Effect, ErrorCode, Outcome, limits::VALUE_BYTES_MAX};
+use atoll_wire::{ErrorCode, ReplicaOutcome, WriteEffect, limits::VALUE_BYTES_MAX};
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, DEFAULT, SLOPPY, With, blind, r, values, w};
+use crate::cluster::{DEFAULT, RequestOptions, SLOPPY, TestCluster, blind, r, values, w};
 
-/// Two of three owners known to be down: the write is refused before anything is stored anywhere.
+/// With two of three owners known to be down, the write is rejected before anything is stored.
 #[tokio::test(start_paused = true)]
 async fn not_applied_means_nothing_was_stored() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
     cluster.crash(owners[1]);
     cluster.crash(owners[2]);
     cluster.settle().await;
     let failure = cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect_err("one owner");
-    assert_eq!((failure.code, failure.effect), (ErrorCode::WriteQuorumNotMet, Effect::NotApplied));
+    assert_eq!(
+        (failure.code, failure.effect),
+        (ErrorCode::WriteQuorumNotMet, WriteEffect::NotApplied)
+    );
     assert!(cluster.on_disk(owners[0], "k").is_none());
     assert_eq!(cluster.status(owners[0]).await.hints, 0);
     let receipt = failure.receipt.expect("a receipt");
-    let down = receipt.replicas.iter().filter(|replica| replica.outcome == Outcome::Down).count();
+    let down =
+        receipt.replicas.iter().filter(|replica| replica.outcome == ReplicaOutcome::Down).count();
     assert_eq!(down, 2);
     cluster.put(owners[0], "k", "v", &blind(), &w(1)).await.expect("one is enough for w=1");
 }
 
-/// Two owners fall silent unnoticed: the write is fsynced here, and the answer says on how many, in time.
+/// Two owners become unreachable without being detected. The write is fsynced locally, and the
+/// error reports the number of durable replicas by the deadline.
 #[tokio::test(start_paused = true)]
-async fn applied_on_k_counts_what_is_on_disk() {
-    let mut cluster = Cluster::start(3).await;
+async fn timed_out_write_reports_the_number_of_durable_replicas() {
+    let mut cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
     cluster.isolate(owners[0]);
-    let asked = Instant::now();
-    let failure = cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect_err("alone");
-    assert!(asked.elapsed().as_millis() <= 1001, "answered after {:?}", asked.elapsed());
-    assert_eq!((failure.code, failure.effect), (ErrorCode::DeadlinePassed, Effect::Applied(1)));
-    assert_eq!((failure.got, failure.needed), (1, 2));
-    cluster.crash(owners[0]); // what it counted as fsynced survives
+    let started_at = Instant::now();
+    let failure =
+        cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect_err("the node is isolated");
+    assert!(started_at.elapsed().as_millis() <= 1001, "answered after {:?}", started_at.elapsed());
+    assert_eq!(
+        (failure.code, failure.effect),
+        (ErrorCode::DeadlinePassed, WriteEffect::Applied(1))
+    );
+    assert_eq!((failure.received, failure.needed), (1, 2));
+    cluster.crash(owners[0]); // A write that was reported as fsynced must survive this.
     cluster.boot(owners[0]).await;
     cluster.rejoin(owners[0]);
     cluster.settle().await;
-    assert_eq!(values(&cluster.get(owners[0], "k", &r(3)).await.expect("up")), ["v"]);
+    assert_eq!(
+        values(&cluster.get(owners[0], "k", &r(3)).await.expect("the owners are up")),
+        ["v"]
+    );
 }
 
-/// The quorum is lost before any fsync is known of: what was begun goes on, so nobody may say that nothing was applied.
+/// The quorum fails before any fsync is confirmed. The write is still in progress, so it must not
+/// be reported as not applied.
 #[tokio::test(start_paused = true)]
-async fn a_write_that_was_begun_is_never_called_not_applied() {
-    let mut cluster = Cluster::start(3).await;
+async fn started_write_is_never_reported_as_not_applied() {
+    let mut cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
     cluster.crash(owners[0]);
     cluster.boot_slow(owners[0], Duration::from_millis(500)).await;
     cluster.settle().await;
-    cluster.put(owners[0], "k", "before", &blind(), &w(3)).await.expect("up");
-    let full = Room { free_bytes: 0, total_bytes: 1 << 40 };
-    cluster.store(owners[1]).set_room(Some(full));
+    cluster.put(owners[0], "k", "before", &blind(), &w(3)).await.expect("the owners are up");
+    let full = DiskCapacity { free_bytes: 0, total_bytes: 1 << 40 };
+    cluster.store(owners[1]).set_capacity(Some(full));
     cluster.settle().await;
-    cluster.network.cut(owners[0], owners[2]); // unnoticed
-    let failure = cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect_err("one full");
-    assert_eq!((failure.code, failure.effect), (ErrorCode::WriteQuorumNotMet, Effect::Unknown));
+    cluster.network.cut(owners[0], owners[2]); // Not detected yet.
+    let failure =
+        cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect_err("one disk is full");
+    assert_eq!(
+        (failure.code, failure.effect),
+        (ErrorCode::WriteQuorumNotMet, WriteEffect::Unknown)
+    );
     cluster.settle().await;
-    let found = cluster.get(owners[0], "k", &r(1)).await.expect("its own copy");
+    let found = cluster.get(owners[0], "k", &r(1)).await.expect("the local replica replies");
     assert_eq!(values(&found), ["before", "v"], "it has become visible");
 }
 
-/// An owner that is known to be down is no acknowledgement, whatever is kept for it.
 #[tokio::test(start_paused = true)]
-async fn a_hint_is_no_acknowledgement() {
-    let mut cluster = Cluster::start(3).await;
+async fn hint_on_the_coordinator_does_not_count_as_an_acknowledgement() {
+    let mut cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
     cluster.crash(owners[2]);
     cluster.settle().await;
-    cluster.network.cut(owners[0], owners[1]); // unnoticed
-    let failure = cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect_err("alone");
-    assert_eq!((failure.got, failure.effect), (1, Effect::Applied(1)));
+    cluster.network.cut(owners[0], owners[1]); // Not detected yet.
+    let failure =
+        cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect_err("the node is isolated");
+    assert_eq!((failure.received, failure.effect), (1, WriteEffect::Applied(1)));
     assert_eq!(failure.receipt.expect("a receipt").hinted, [owners[2].0]);
 }
 
-/// A disk that does not keep up has a bounded queue. Past it writes are refused at once, and nothing of them is kept;
-/// when it has caught up they are welcome again.
+/// The commit queue is bounded. When it is full, writes are rejected immediately with no effect,
+/// and they are accepted again once the disk catches up.
 #[tokio::test(start_paused = true)]
-async fn a_full_queue_refuses_and_recovers() {
-    let mut cluster = Cluster::start(3).await;
+async fn full_commit_queue_rejects_writes_until_it_drains() {
+    let mut cluster = TestCluster::start(3).await;
     let owner = cluster.owners("k")[0];
-    let alone = With { n: Some(1), ..DEFAULT };
+    let alone = RequestOptions { n: Some(1), ..DEFAULT };
     cluster.crash(owner);
     cluster.boot_slow(owner, Duration::from_millis(900)).await;
     cluster.settle().await;
     cluster
-        .put(owner, "k", "before", &blind(), &With { timeout_ms: 5000, ..alone.clone() })
+        .put(owner, "k", "before", &blind(), &RequestOptions { timeout_ms: 5000, ..alone.clone() })
         .await
-        .expect("up");
+        .expect("the owners are up");
     let large = "v".repeat(VALUE_BYTES_MAX);
-    let room = QUEUED_BYTES_MAX / VALUE_BYTES_MAX;
+    let capacity = QUEUED_BYTES_MAX / VALUE_BYTES_MAX;
     let keys: Vec<String> = (0..10_000)
         .map(|number| format!("k{number}"))
-        .filter(|key| cluster.row(key)[..2] == cluster.row("k")[..2]) // one lease
-        .take(room + 3)
+        // They share one counter reservation.
+        .filter(|key| cluster.row(key)[..2] == cluster.row("k")[..2])
+        .take(capacity + 3)
         .collect();
     let no_context = blind();
     let puts = keys.iter().map(|key| cluster.put(owner, key, &large, &no_context, &alone));
@@ -110,126 +128,155 @@ async fn a_full_queue_refuses_and_recovers() {
     let count = overloaded.clone().count();
     assert!(
         (2..=3).contains(&count),
-        "{room} are queued, one may be with the disk; {count} refused"
+        "{capacity} fit in the queue and one may be in progress, but {count} were rejected"
     );
     for failure in overloaded {
-        assert_eq!(failure.effect, Effect::NotApplied);
+        assert_eq!(failure.effect, WriteEffect::NotApplied);
         assert!(failure.retry_after_ms > 0);
     }
     cluster.settle().await;
-    cluster.put(owner, "k", "after", &blind(), &alone).await.expect("there is room again");
+    cluster.put(owner, "k", "after", &blind(), &alone).await.expect("the queue has drained");
 }
 
-/// A read without enough owners says who was missing.
 #[tokio::test(start_paused = true)]
-async fn a_read_that_cannot_be_met_names_the_missing() {
-    let mut cluster = Cluster::start(3).await;
-    cluster.put(NodeId(1), "k", "v", &blind(), &w(3)).await.expect("up");
+async fn failed_read_reports_received_and_needed_replies() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.put(NodeId(1), "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     cluster.crash(NodeId(2));
     cluster.crash(NodeId(3));
     cluster.settle().await;
     let failure = cluster.get(NodeId(1), "k", &r(2)).await.expect_err("one owner");
     assert_eq!(failure.code, ErrorCode::ReadQuorumNotMet);
-    assert_eq!((failure.got, failure.needed), (1, 2));
-    assert_eq!(values(&cluster.get(NodeId(1), "k", &r(1)).await.expect("one")), ["v"]);
+    assert_eq!((failure.received, failure.needed), (1, 2));
+    assert_eq!(
+        values(&cluster.get(NodeId(1), "k", &r(1)).await.expect("one replica is available")),
+        ["v"]
+    );
 }
 
-/// A silent owner is given up for the next one, well before the deadline.
+/// The read moves on to the next owner well before the deadline.
 #[tokio::test(start_paused = true)]
-async fn a_read_does_not_wait_for_a_silent_owner() {
-    let cluster = Cluster::start(3).await;
-    cluster.put(NodeId(1), "k", "v", &blind(), &w(3)).await.expect("up");
-    cluster.network.cut(NodeId(1), NodeId(2)); // unnoticed
-    let asked = Instant::now();
+async fn read_does_not_wait_for_an_unresponsive_owner() {
+    let cluster = TestCluster::start(3).await;
+    cluster.put(NodeId(1), "k", "v", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.network.cut(NodeId(1), NodeId(2)); // Not detected yet.
+    let started_at = Instant::now();
     let found = cluster.get(NodeId(1), "k", &r(2)).await.expect("n3 answers");
     assert_eq!(values(&found), ["v"]);
-    assert!(asked.elapsed().as_millis() < 500, "took {:?}", asked.elapsed());
+    assert!(started_at.elapsed().as_millis() < 500, "took {:?}", started_at.elapsed());
 }
 
-/// A node that owns nothing of the key hands it over; with no owner to be reached it says so, and nothing was stored.
+/// A non-owner forwards a write. If no owner is reachable, it reports this and nothing is stored.
 #[tokio::test(start_paused = true)]
-async fn without_an_owner_nothing_is_applied() {
-    let cluster = Cluster::start(5).await;
-    let stranger = cluster.not_owner("k");
-    cluster.put(stranger, "k", "v", &blind(), &DEFAULT).await.expect("handed over");
-    cluster.isolate(stranger);
-    cluster.settle().await; // noticed
-    let failure = cluster.put(stranger, "k", "w", &blind(), &DEFAULT).await.expect_err("alone");
+async fn write_is_not_applied_if_no_owner_is_reachable() {
+    let cluster = TestCluster::start(5).await;
+    let non_owner = cluster.not_owner("k");
+    cluster.put(non_owner, "k", "v", &blind(), &DEFAULT).await.expect("forwarded to an owner");
+    cluster.isolate(non_owner);
+    cluster.settle().await; // Let the failure detector notice.
+    let failure = cluster
+        .put(non_owner, "k", "w", &blind(), &DEFAULT)
+        .await
+        .expect_err("the node is isolated");
     assert_eq!(failure.code, ErrorCode::NoOwnerReachable);
-    assert_eq!(failure.effect, Effect::NotApplied, "nobody was asked who is known to be down");
-    cluster.rejoin(stranger);
+    assert_eq!(
+        failure.effect,
+        WriteEffect::NotApplied,
+        "nothing is sent to owners that are known to be down"
+    );
+    cluster.rejoin(non_owner);
     cluster.settle().await;
-    assert_eq!(values(&cluster.get(stranger, "k", &r(3)).await.expect("up")), ["v"]);
+    assert_eq!(
+        values(&cluster.get(non_owner, "k", &r(3)).await.expect("the owners are up")),
+        ["v"]
+    );
 }
 
-/// Work whose time is over is dropped before it is done.
 #[tokio::test(start_paused = true)]
-async fn expired_work_is_not_done() {
-    let cluster = Cluster::start(3).await;
-    let late = With { timeout_ms: 0, ..DEFAULT };
+async fn request_past_its_deadline_is_not_executed() {
+    let cluster = TestCluster::start(3).await;
+    let late = RequestOptions { timeout_ms: 0, ..DEFAULT };
     for expected in [None, Some("v")] {
         let failure = cluster.put(NodeId(1), "k", "x", &blind(), &late).await.expect_err("late");
-        assert_eq!((failure.code, failure.effect), (ErrorCode::DeadlinePassed, Effect::NotApplied));
+        assert_eq!(
+            (failure.code, failure.effect),
+            (ErrorCode::DeadlinePassed, WriteEffect::NotApplied)
+        );
         cluster.settle().await;
-        let found = cluster.get(NodeId(1), "k", &r(3)).await.expect("up");
+        let found = cluster.get(NodeId(1), "k", &r(3)).await.expect("the owners are up");
         assert_eq!(values(&found), expected.into_iter().collect::<Vec<_>>());
         if expected.is_none() {
-            cluster.put(NodeId(1), "k", "v", &blind(), &DEFAULT).await.expect("in time"); // and leased from now on
+            // Also obtains a counter reservation.
+            cluster.put(NodeId(1), "k", "v", &blind(), &DEFAULT).await.expect("in time");
         }
     }
 }
 
-/// The first write of a partition waits for the fsync of its lease. If that takes longer than the request has, nothing
-/// is done, and the answer comes in time and says so.
+/// The first write to a partition waits for the fsync of its counter reservation. If that exceeds
+/// the timeout, the write fails by its deadline with no effect.
 #[tokio::test(start_paused = true)]
-async fn work_that_expires_while_it_waits_for_a_lease_is_not_done() {
-    let mut cluster = Cluster::start(3).await;
+async fn write_that_times_out_waiting_for_a_reservation_is_not_applied() {
+    let mut cluster = TestCluster::start(3).await;
     cluster.crash(NodeId(1));
     cluster.boot_slow(NodeId(1), Duration::from_millis(1500)).await;
     cluster.settle().await;
-    let asked = Instant::now();
+    let started_at = Instant::now();
     let failure = cluster.put(NodeId(1), "k", "v", &blind(), &w(1)).await.expect_err("slow disk");
-    assert!(asked.elapsed().as_millis() <= 1001, "answered after {:?}", asked.elapsed());
-    assert_eq!((failure.code, failure.effect), (ErrorCode::DeadlinePassed, Effect::NotApplied));
+    assert!(started_at.elapsed().as_millis() <= 1001, "answered after {:?}", started_at.elapsed());
+    assert_eq!(
+        (failure.code, failure.effect),
+        (ErrorCode::DeadlinePassed, WriteEffect::NotApplied)
+    );
     cluster.settle().await;
-    assert!(values(&cluster.get(NodeId(2), "k", &r(3)).await.expect("up")).is_empty());
-    cluster.put(NodeId(1), "k", "v", &blind(), &w(1)).await.expect("leased meanwhile");
+    assert!(
+        values(&cluster.get(NodeId(2), "k", &r(3)).await.expect("the owners are up")).is_empty()
+    );
+    cluster
+        .put(NodeId(1), "k", "v", &blind(), &w(1))
+        .await
+        .expect("the reservation is now durable");
 }
 
 #[tokio::test(start_paused = true)]
-async fn limits_are_named() {
-    let cluster = Cluster::start(3).await;
+async fn key_and_value_size_limits_are_enforced() {
+    let cluster = TestCluster::start(3).await;
     let long = "k".repeat(1025);
     let failure = cluster.put(NodeId(1), &long, "v", &blind(), &DEFAULT).await.expect_err("long");
     assert_eq!(failure.code, ErrorCode::KeyLength);
     let failure = cluster.get(NodeId(1), "", &DEFAULT).await.expect_err("empty");
     assert_eq!(failure.code, ErrorCode::KeyLength);
-    let most = "v".repeat(VALUE_BYTES_MAX);
-    cluster.put(NodeId(1), "k", &most, &blind(), &DEFAULT).await.expect("exactly the limit");
+    let largest = "v".repeat(VALUE_BYTES_MAX);
+    cluster.put(NodeId(1), "k", &largest, &blind(), &DEFAULT).await.expect("exactly the limit");
 }
 
-/// A node whose storage fails acknowledges nothing more, and the others carry on.
+/// The other nodes keep serving.
 #[tokio::test(start_paused = true)]
 async fn a_failed_disk_stops_acknowledging() {
-    let cluster = Cluster::start(3).await;
-    cluster.faults(NodeId(1)).fail_next(Deed::Write);
+    let cluster = TestCluster::start(3).await;
+    cluster.faults(NodeId(1)).fail_next(StoreOperation::Write);
     let failure = cluster.put(NodeId(1), "k", "v", &blind(), &w(3)).await.expect_err("no disk");
-    assert_ne!(failure.effect, Effect::NotApplied);
+    assert_ne!(failure.effect, WriteEffect::NotApplied);
     cluster.put(NodeId(2), "k", "v", &blind(), &w(2)).await.expect("two disks");
     let failure = cluster.put(NodeId(1), "k", "v", &blind(), &w(1)).await.expect_err("no disk");
     assert_eq!(failure.code, ErrorCode::Stopping);
 }
 
-/// Two owners are silent, and fallbacks have taken the write: what is missing is owners, and the error says so.
+/// Two owners are unresponsive and fallbacks have accepted the write, so only pw and pr are not
+/// met.
 #[tokio::test(start_paused = true)]
-async fn an_error_says_how_many_owners_are_missing() {
-    let cluster = Cluster::start(5).await;
+async fn quorum_error_reports_the_number_of_missing_owners() {
+    let cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
     cluster.network.pause(owners[1]);
     cluster.network.pause(owners[2]);
-    let with = With { w: Some(3), pw: Some(2), r: Some(2), pr: Some(2), ..SLOPPY };
-    let lost = cluster.put(owners[0], "k", "v", &blind(), &with).await.expect_err("one owner");
-    assert!(lost.detail.contains("3 of 3 fsynced, 1 of 2 from owners (--pw)"), "{}", lost.detail);
-    let lost = cluster.get(owners[0], "k", &with).await.expect_err("one owner");
-    assert!(lost.detail.contains(", 1 of 2 from owners (--pr)"), "{}", lost.detail);
+    let options = RequestOptions { w: Some(3), pw: Some(2), r: Some(2), pr: Some(2), ..SLOPPY };
+    let failure =
+        cluster.put(owners[0], "k", "v", &blind(), &options).await.expect_err("one owner");
+    assert!(
+        failure.detail.contains("3 of 3 fsynced, 1 of 2 from owners (--pw)"),
+        "{}",
+        failure.detail
+    );
+    let failure = cluster.get(owners[0], "k", &options).await.expect_err("one owner");
+    assert!(failure.detail.contains(", 1 of 2 from owners (--pr)"), "{}", failure.detail);
 }

@@ -1,47 +1,52 @@
-//! Each kind of value on its way through a cluster: written anywhere, by hint, read repair and exchange to whoever missed
-//! it, through damage and through a change of the ring. And what each kind promises when sides meet again.
+//! Every kind of value in a cluster: writes through any node, hinted handoff, read repair,
+//! anti-entropy, corruption, ring changes, and merge semantics after a network partition.
 
 use std::time::Duration;
 
-use atoll_antientropy::{ELEMENTS_MAX, Field, FieldChange, Kind, Operation, Reading};
+use atoll_antientropy::{ELEMENTS_MAX, FieldChange, Kind, MapField, Operation, ReadValue};
 use atoll_node::{
     HintLimits,
-    storage::{Space, Store as _},
+    storage::{Keyspace, Store as _},
 };
-use atoll_transport::{memory::Weather, rng::SeededRng};
-use atoll_wire::{Effect, ErrorCode};
+use atoll_transport::{memory::LinkConditions, rng::SeededRng};
+use atoll_wire::{ErrorCode, WriteEffect};
 use bytes::Bytes;
 
 use crate::{
-    bucket::{Bucket, Said, Shown, add, counted, once, put, remove, shown, update},
-    cluster::{CLIENT, Cluster, DEFAULT, With, r, w},
-    rebalance::Ring,
+    bucket::{
+        TestBucket, VisibleValue, WriteParams, add, once, put, remove, session_increment, update,
+        visible_value,
+    },
+    cluster::{CLIENT, DEFAULT, RequestOptions, TestCluster, r, w},
+    rebalance::RebalanceFixture,
 };
 
 const KEY: &str = "k";
 
-/// Nobody keeps anything for anybody.
+/// Disables hints.
 const NO_HINTS: HintLimits =
-    HintLimits { bytes_per_owner_max: 0, away_max: Duration::from_secs(100_000) };
+    HintLimits { bytes_per_owner_max: 0, downtime_max: Duration::from_secs(100_000) };
 
-/// Longer than the pause between two comparisons, and the comparison itself.
-const SOON: Duration = Duration::from_secs(13);
+/// Longer than the interval between two comparisons plus one comparison.
+const CONVERGENCE_TIME: Duration = Duration::from_secs(13);
 
-/// Three changes that say nothing of what was seen, and what is shown after them.
-fn story(kind: Kind) -> ([Operation; 3], Shown) {
+/// Returns three changes without a context, and the resulting value.
+fn initial_changes(kind: Kind) -> ([Operation; 3], VisibleValue) {
     match kind {
-        Kind::Register => ([put("a"), put("b"), put("c")], Shown::values(&["a", "b", "c"])),
-        Kind::Lww => ([put("a"), put("b"), put("c")], Shown::values(&["c"])),
-        Kind::Counter => ([once(5), once(-2), counted(7, 1, 10)], Shown::Number(13)),
+        Kind::Register => ([put("a"), put("b"), put("c")], VisibleValue::values(&["a", "b", "c"])),
+        Kind::Lww => ([put("a"), put("b"), put("c")], VisibleValue::values(&["c"])),
+        Kind::Counter => {
+            ([once(5), once(-2), session_increment(7, 1, 10)], VisibleValue::Number(13))
+        }
         Kind::Set => {
-            ([add(&["a", "b"]), add(&["c"]), remove(&["b"])], Shown::elements(&["a", "c"]))
+            ([add(&["a", "b"]), add(&["c"]), remove(&["b"])], VisibleValue::elements(&["a", "c"]))
         }
         Kind::Flag => {
-            ([Operation::Enable, Operation::Disable, Operation::Enable], Shown::IsOn(true))
+            ([Operation::Enable, Operation::Disable, Operation::Enable], VisibleValue::IsOn(true))
         }
         Kind::Max => {
             let raise = Operation::Raise;
-            ([raise(-3), raise(9), raise(4)], Shown::Greatest(Some(9)))
+            ([raise(-3), raise(9), raise(4)], VisibleValue::Greatest(Some(9)))
         }
         Kind::Map => {
             let first = update(&[
@@ -58,15 +63,15 @@ fn story(kind: Kind) -> ([Operation; 3], Shown) {
     }
 }
 
-/// One more change, which takes away what it can, and what is shown then.
-fn sequel(kind: Kind) -> (Operation, Shown) {
+/// Returns a further change, which removes data if the kind allows it, and the resulting value.
+fn follow_up_change(kind: Kind) -> (Operation, VisibleValue) {
     match kind {
-        Kind::Register => (put("d"), Shown::values(&["a", "b", "c", "d"])),
-        Kind::Lww => (put("d"), Shown::values(&["d"])),
-        Kind::Counter => (counted(7, 2, 110), Shown::Number(113)),
-        Kind::Set => (remove(&["a"]), Shown::elements(&["c"])),
-        Kind::Flag => (Operation::Disable, Shown::IsOn(false)),
-        Kind::Max => (Operation::Raise(20), Shown::Greatest(Some(20))),
+        Kind::Register => (put("d"), VisibleValue::values(&["a", "b", "c", "d"])),
+        Kind::Lww => (put("d"), VisibleValue::values(&["d"])),
+        Kind::Counter => (session_increment(7, 2, 110), VisibleValue::Number(113)),
+        Kind::Set => (remove(&["a"]), VisibleValue::elements(&["c"])),
+        Kind::Flag => (Operation::Disable, VisibleValue::IsOn(false)),
+        Kind::Max => (Operation::Raise(20), VisibleValue::Greatest(Some(20))),
         Kind::Map => {
             let tags = remove(&["x"]);
             let change = update(&[
@@ -80,199 +85,213 @@ fn sequel(kind: Kind) -> (Operation, Shown) {
     }
 }
 
-fn fields(name: &str, count: i128, tags: &[&str]) -> Shown {
-    let inner = Shown::Fields(vec![("on".into(), Shown::IsOn(true))]);
+fn fields(name: &str, count: i128, tags: &[&str]) -> VisibleValue {
+    let inner = VisibleValue::Fields(vec![("on".into(), VisibleValue::IsOn(true))]);
     let mut fields = vec![
-        ("count".into(), Shown::Number(count)),
+        ("count".into(), VisibleValue::Number(count)),
         ("in".into(), inner),
-        ("name".into(), Shown::values(&[name])),
+        ("name".into(), VisibleValue::values(&[name])),
     ];
     if !tags.is_empty() {
-        fields.push(("tags".into(), Shown::elements(tags)));
+        fields.push(("tags".into(), VisibleValue::elements(tags)));
     }
-    Shown::Fields(fields)
+    VisibleValue::Fields(fields)
 }
 
-/// A bucket in which the story has happened.
-async fn told(cluster: &Cluster, kind: Kind) -> Bucket {
-    let bucket = Bucket::create(cluster, kind).await;
-    let (changes, after) = story(kind);
+/// Creates a bucket and applies the initial changes.
+async fn prepared_bucket(cluster: &TestCluster, kind: Kind) -> TestBucket {
+    let bucket = TestBucket::create(cluster, kind).await;
+    let (changes, after) = initial_changes(kind);
     for (owner, change) in bucket.owners(KEY).into_iter().zip(&changes) {
         bucket.apply(owner, KEY, change).await;
-        cluster.settle().await; // what one owner was told the others know now
+        cluster.settle().await; // Let the change reach all owners.
     }
-    bucket.assert_whole(cluster, KEY, &after).await;
+    bucket.assert_converged(cluster, KEY, &after).await;
     bucket
 }
 
-/// Every kind through three coordinators; each node of the cluster shows the same, and all owners hold the same.
+/// Each kind is written through three coordinators. Every node returns the same value, and all
+/// owners store the same state.
 #[tokio::test(start_paused = true)]
-async fn every_kind_is_one_value_on_three_owners() {
-    let cluster = Cluster::start(5).await;
+async fn every_kind_converges_on_all_owners() {
+    let cluster = TestCluster::start(5).await;
     for kind in Kind::MERGED {
-        let bucket = told(&cluster, kind).await;
-        let (_, after) = story(kind);
+        let bucket = prepared_bucket(&cluster, kind).await;
+        let (_, after) = initial_changes(kind);
         for via in cluster.up() {
-            assert_eq!(bucket.shown(via, KEY).await, after, "{kind} through {via}");
+            assert_eq!(bucket.read_value(via, KEY).await, after, "{kind} through {via}");
         }
-        let (change, after) = sequel(kind);
+        let (change, after) = follow_up_change(kind);
         let elsewhere = cluster.up().into_iter().find(|node| !bucket.owners(KEY).contains(node));
         bucket.apply(elsewhere.expect("five nodes, three owners"), KEY, &change).await;
         cluster.settle().await;
-        bucket.assert_whole(&cluster, KEY, &after).await;
+        bucket.assert_converged(&cluster, KEY, &after).await;
     }
 }
 
-/// What an owner has missed, a removal too, arrives by a hint alone.
+/// A hint alone delivers a missed change, including a removal.
 #[tokio::test(start_paused = true)]
 async fn hinted_handoff_works_for_every_kind() {
     for kind in Kind::MERGED {
-        let mut cluster = Cluster::start(5).await;
-        let bucket = told(&cluster, kind).await;
+        let mut cluster = TestCluster::start(5).await;
+        let bucket = prepared_bucket(&cluster, kind).await;
         let owners = bucket.owners(KEY);
         cluster.crash(owners[2]);
         cluster.settle().await;
-        let (change, after) = sequel(kind);
+        let (change, after) = follow_up_change(kind);
         let stored = bucket.apply(owners[0], KEY, &change).await;
         assert_eq!(stored.receipt.hinted, [owners[2].0], "{kind}");
         cluster.boot(owners[2]).await;
         cluster.settle().await;
-        bucket.assert_whole(&cluster, KEY, &after).await;
+        bucket.assert_converged(&cluster, KEY, &after).await;
     }
 }
 
-/// Nobody keeps hints: a read sees who is behind, and brings it what it missed.
+/// Hints are disabled, so only the read can repair the stale owner.
 #[tokio::test(start_paused = true)]
 async fn read_repair_works_for_every_kind() {
     for kind in Kind::MERGED {
-        let (cluster, bucket, after) = one_is_behind(kind).await;
+        let (cluster, bucket, after) = cluster_with_stale_owner(kind).await;
         let via = bucket.owners(KEY)[1];
         let found = bucket.find(via, KEY, None, &r(3)).await.expect("all are up");
-        assert_eq!(shown(&found), after, "{kind}");
+        assert_eq!(visible_value(&found), after, "{kind}");
         assert_eq!(found.receipt.repaired, [bucket.owners(KEY)[2].0], "{kind}");
         cluster.settle().await;
-        bucket.assert_whole(&cluster, KEY, &after).await;
+        bucket.assert_converged(&cluster, KEY, &after).await;
     }
 }
 
-/// Nobody keeps hints and nobody reads: comparing brings it.
+/// Hints are disabled and there are no reads.
 #[tokio::test(start_paused = true)]
 async fn anti_entropy_works_for_every_kind() {
     for kind in Kind::MERGED {
-        let (mut cluster, bucket, after) = one_is_behind(kind).await;
-        cluster.release_exchange();
-        tokio::time::sleep(SOON).await;
-        bucket.assert_whole(&cluster, KEY, &after).await;
+        let (mut cluster, bucket, after) = cluster_with_stale_owner(kind).await;
+        cluster.enable_anti_entropy();
+        tokio::time::sleep(CONVERGENCE_TIME).await;
+        bucket.assert_converged(&cluster, KEY, &after).await;
     }
 }
 
-/// The third owner has missed the last change.
-async fn one_is_behind(kind: Kind) -> (Cluster, Bucket, Shown) {
-    let mut cluster = Cluster::start_with(5, NO_HINTS).await;
-    let bucket = told(&cluster, kind).await;
+/// Starts a cluster in which the third owner has missed the last change.
+async fn cluster_with_stale_owner(kind: Kind) -> (TestCluster, TestBucket, VisibleValue) {
+    let mut cluster = TestCluster::start_with(5, NO_HINTS).await;
+    let bucket = prepared_bucket(&cluster, kind).await;
     let owners = bucket.owners(KEY);
     cluster.crash(owners[2]);
     cluster.settle().await;
-    let (change, after) = sequel(kind);
+    let (change, after) = follow_up_change(kind);
     bucket.apply(owners[0], KEY, &change).await;
     cluster.boot(owners[2]).await;
     cluster.settle().await;
-    let (_, before) = story(kind);
+    let (_, before) = initial_changes(kind);
     let state = bucket.state(&cluster, owners[2], KEY).expect("a record");
-    assert_eq!(Shown::of(&state.read(0)), before, "{kind}");
+    assert_eq!(VisibleValue::from_reading(&state.read(0)), before, "{kind}");
     (cluster, bucket, after)
 }
 
-/// A damaged record is no answer, a removal that must know what it removes asks others, and all is whole again.
+/// A corrupt record does not count as a reply, so a removal reads from the other owners first.
 #[tokio::test(start_paused = true)]
-async fn a_damaged_record_of_every_kind_is_mended() {
+async fn corrupt_record_of_every_kind_is_repaired() {
     for kind in Kind::MERGED {
-        let mut cluster = Cluster::start(5).await;
-        cluster.release_exchange();
-        let bucket = told(&cluster, kind).await;
+        let mut cluster = TestCluster::start(5).await;
+        cluster.enable_anti_entropy();
+        let bucket = prepared_bucket(&cluster, kind).await;
         let owners = bucket.owners(KEY);
-        assert!(cluster.store(owners[0]).damage(Space::Data, &bucket.row(KEY)));
-        let (change, after) = sequel(kind);
+        assert!(cluster.store(owners[0]).damage(Keyspace::Data, &bucket.row(KEY)));
+        let (change, after) = follow_up_change(kind);
         bucket.apply(owners[0], KEY, &change).await;
         tokio::time::sleep(Duration::from_secs(75)).await;
-        bucket.assert_whole(&cluster, KEY, &after).await;
-        let found = bucket.find(owners[0], KEY, None, &r(1)).await.expect("its own copy");
-        assert_eq!(shown(&found), after, "{kind}");
+        bucket.assert_converged(&cluster, KEY, &after).await;
+        let found =
+            bucket.find(owners[0], KEY, None, &r(1)).await.expect("the local replica replies");
+        assert_eq!(visible_value(&found), after, "{kind}");
     }
 }
 
-/// A hint goes to an owner that has its state already, and is removed on that owner's word: that one has looked at its record, and not only
-/// at what it remembers of it. So the last change is still there when the others, which have the rest, are back.
+/// A hint is sent to an owner that already has its state, and is removed when that owner
+/// acknowledges. The owner must check its stored record and not only its cache. The last change
+/// then survives until the other owners return with the rest.
 #[tokio::test(start_paused = true)]
-async fn no_hint_goes_for_a_record_that_is_damaged() {
-    let limits = HintLimits { away_max: Duration::from_secs(20), ..HintLimits::default() };
+async fn hint_is_not_dropped_if_the_receiving_record_is_corrupt() {
+    let limits = HintLimits { downtime_max: Duration::from_secs(20), ..HintLimits::default() };
     for kind in Kind::MERGED {
-        let mut cluster = Cluster::start_with(3, limits).await;
-        let bucket = Bucket::create(&cluster, kind).await;
-        let (owners, (changes, _)) = (bucket.owners(KEY), story(kind));
+        let mut cluster = TestCluster::start_with(3, limits).await;
+        let bucket = TestBucket::create(&cluster, kind).await;
+        let (owners, (changes, _)) = (bucket.owners(KEY), initial_changes(kind));
         bucket.apply(owners[0], KEY, &changes[0]).await;
         let found = bucket.find(owners[0], KEY, None, &r(3)).await.expect("all are up");
-        let said = Said::context(&found.context);
+        let params = WriteParams::context(&found.context);
         cluster.crash_all(&owners[1..]);
         cluster.settle().await;
-        bucket.change(owners[0], KEY, &changes[1], &said, &w(1)).await.expect("one is enough");
+        bucket.change(owners[0], KEY, &changes[1], &params, &w(1)).await.expect("one is enough");
         let changed = bucket.state(&cluster, owners[0], KEY).expect("a record");
         assert!(
             cluster.hints().await > 0
-                && cluster.store(owners[0]).damage(Space::Data, &bucket.row(KEY))
+                && cluster.store(owners[0]).damage(Keyspace::Data, &bucket.row(KEY))
         );
         tokio::time::sleep(Duration::from_secs(40)).await;
-        assert_eq!(cluster.hints().await, 0, "the others are away for long");
+        assert_eq!(cluster.hints().await, 0, "the other owners are past the hint timeout");
         cluster.boot_all(&owners[1..]).await;
-        cluster.release_exchange();
+        cluster.enable_anti_entropy();
         tokio::time::sleep(Duration::from_secs(75)).await;
         assert_eq!(bucket.state(&cluster, owners[0], KEY), Some(changed), "{kind}");
     }
 }
 
-/// A partition moves with keys of every kind in it, which are written before, during and after.
+/// The keys are written before, during and after the move.
 #[tokio::test(start_paused = true)]
 async fn every_kind_moves_with_its_partition() {
-    let mut ring = Ring::start().await;
+    let mut ring = RebalanceFixture::start().await;
     let row = ring.cluster.row("k");
     let mut written = Vec::new();
     for kind in Kind::MERGED {
-        let bucket = Bucket::create(&ring.cluster, kind).await;
-        let key = bucket.keys_beside(&row, 1).remove(0);
-        let (changes, _) = story(kind);
-        bucket.apply(ring.at[0], &key, &changes[0]).await;
+        let bucket = TestBucket::create(&ring.cluster, kind).await;
+        let key = bucket.keys_in_same_partition(&row, 1).remove(0);
+        let (changes, _) = initial_changes(kind);
+        bucket.apply(ring.nodes[0], &key, &changes[0]).await;
         written.push((bucket, key));
     }
-    ring.want(&[3, 1, 2]).await;
+    ring.plan_move(&[3, 1, 2]).await;
     ring.begin().await;
     for (bucket, key) in &written {
-        let (changes, _) = story(bucket.kind);
-        bucket.apply(ring.at[4], key, &changes[1]).await;
+        let (changes, _) = initial_changes(bucket.kind);
+        bucket.apply(ring.nodes[4], key, &changes[1]).await;
     }
-    ring.until_done(3).await;
+    ring.wait_until_done(3).await;
     ring.finish().await;
     for (bucket, key) in &written {
-        let (changes, after) = story(bucket.kind);
-        bucket.apply(ring.at[3], key, &changes[2]).await;
-        assert_eq!(bucket.shown(ring.at[0], key).await, after, "{}", bucket.kind);
+        let (changes, after) = initial_changes(bucket.kind);
+        bucket.apply(ring.nodes[3], key, &changes[2]).await;
+        assert_eq!(bucket.read_value(ring.nodes[0], key).await, after, "{}", bucket.kind);
     }
-    ring.cluster.release_exchange();
-    tokio::time::sleep(SOON).await;
+    ring.cluster.enable_anti_entropy();
+    tokio::time::sleep(CONVERGENCE_TIME).await;
     for (bucket, key) in &written {
-        let (_, after) = story(bucket.kind);
-        for place in [3, 1, 2] {
-            let state = bucket.state(&ring.cluster, ring.at[place], key).expect("a new owner");
-            assert_eq!(Shown::of(&state.read(0)), after, "{} at place {place}", bucket.kind);
+        let (_, after) = initial_changes(bucket.kind);
+        for position in [3, 1, 2] {
+            let state =
+                bucket.state(&ring.cluster, ring.nodes[position], key).expect("a new owner");
+            assert_eq!(
+                VisibleValue::from_reading(&state.read(0)),
+                after,
+                "{} at position {position}",
+                bucket.kind
+            );
         }
-        let left = ring.cluster.store(ring.at[0]).get(Space::Data, &bucket.row(key));
-        assert_eq!(left.expect("memory"), None, "the former owner has handed it over");
+        let left = ring.cluster.store(ring.nodes[0]).get(Keyspace::Data, &bucket.row(key));
+        assert_eq!(
+            left.expect("the in-memory store does not fail"),
+            None,
+            "the former owner has removed its copy"
+        );
     }
 }
 
-/// Who takes away without saying what reads first, strictly and enough owners to see every acknowledged write. If it cannot,
-/// nothing has happened; who says what was seen needs no such read.
+/// A removal without a context first performs a strict read of enough owners to see every
+/// acknowledged write, and has no effect if that read fails. A removal with a context needs no such
+/// read.
 #[tokio::test(start_paused = true)]
-async fn a_removal_that_cannot_see_enough_is_not_applied() {
+async fn removal_without_a_context_fails_if_its_read_quorum_is_not_met() {
     let removals = [
         (Kind::Register, Operation::Clear),
         (Kind::Counter, Operation::Clear),
@@ -281,97 +300,107 @@ async fn a_removal_that_cannot_see_enough_is_not_applied() {
         (Kind::Map, update(&[("tags", Kind::Set, remove(&["x"]))])),
     ];
     for (kind, removal) in removals {
-        let mut cluster = Cluster::start(5).await;
-        let bucket = told(&cluster, kind).await;
+        let mut cluster = TestCluster::start(5).await;
+        let bucket = prepared_bucket(&cluster, kind).await;
         let owners = bucket.owners(KEY);
-        let seen = bucket.find(owners[0], KEY, None, &r(3)).await.expect("all are up").context;
+        let read_context =
+            bucket.find(owners[0], KEY, None, &r(3)).await.expect("all are up").context;
         cluster.crash(owners[2]);
         cluster.settle().await;
         let before = bucket.state(&cluster, owners[0], KEY);
-        // what one owner has acknowledged may be known to the third alone
-        for with in [w(1), With { sloppy: true, ..w(1) }] {
-            let refused = bucket.change(owners[0], KEY, &removal, &Said::nothing(), &with).await;
-            let failure = refused.expect_err("the third owner cannot be asked");
+        // A write acknowledged with w=1 may exist only on the third owner.
+        for options in [w(1), RequestOptions { sloppy: true, ..w(1) }] {
+            let refused =
+                bucket.change(owners[0], KEY, &removal, &WriteParams::none(), &options).await;
+            let failure = refused.expect_err("the third owner is down");
             assert_eq!(failure.code, ErrorCode::ReadQuorumNotMet, "{kind}: {failure}");
-            assert_eq!(failure.effect, Effect::NotApplied, "{kind}");
+            assert_eq!(failure.effect, WriteEffect::NotApplied, "{kind}");
             assert!(failure.detail.contains("nothing was changed"), "{}", failure.detail);
         }
         cluster.settle().await;
         for owner in &owners[..2] {
             assert_eq!(bucket.state(&cluster, *owner, KEY), before, "{kind} at {owner}");
         }
-        let said = Said::context(&seen);
-        bucket.change(owners[0], KEY, &removal, &said, &w(1)).await.expect("it says what");
+        let params = WriteParams::context(&read_context);
+        bucket.change(owners[0], KEY, &removal, &params, &w(1)).await.expect("it has a context");
     }
 }
 
-/// Two sides that cannot see each other add and remove the same elements. When they meet, what was added where the removal
-/// could not see it is there, what only the removal knew is gone, and all owners say so.
+/// The two sides of a network partition add and remove the same elements. After healing, all owners
+/// keep the elements that were added concurrently with the removal and drop those that it covered.
 #[tokio::test(start_paused = true)]
-async fn additions_win_over_removals_on_the_other_side() {
-    let mut cluster = Cluster::start(5).await;
-    let set = Bucket::create(&cluster, Kind::Set).await;
-    let flag = Bucket::create(&cluster, Kind::Flag).await;
+async fn concurrent_additions_win_over_removals() {
+    let mut cluster = TestCluster::start(5).await;
+    let set = TestBucket::create(&cluster, Kind::Set).await;
+    let flag = TestBucket::create(&cluster, Kind::Flag).await;
     let owners = set.owners(KEY);
     set.apply(owners[0], KEY, &add(&["both", "removed", "stays"])).await;
     cluster.settle().await;
-    let flag_key = flag.keys_beside(&set.row(KEY), 1).remove(0);
+    let flag_key = flag.keys_in_same_partition(&set.row(KEY), 1).remove(0);
     flag.apply(owners[0], &flag_key, &Operation::Enable).await;
     cluster.settle().await;
-    let seen = set.find(owners[0], KEY, None, &r(3)).await.expect("up").context;
-    let on = flag.find(owners[0], &flag_key, None, &r(3)).await.expect("up").context;
+    let read_context =
+        set.find(owners[0], KEY, None, &r(3)).await.expect("the owners are up").context;
+    let flag_context =
+        flag.find(owners[0], &flag_key, None, &r(3)).await.expect("the owners are up").context;
 
-    let lonely = owners[2];
-    cluster.isolate(lonely);
+    let isolated = owners[2];
+    cluster.isolate(isolated);
     cluster.settle().await;
     set.apply(owners[0], KEY, &add(&["here"])).await;
-    let said = Said::context(&seen);
+    let params = WriteParams::context(&read_context);
     let removal = remove(&["both", "removed"]);
-    set.change(owners[0], KEY, &removal, &said, &w(2)).await.expect("two owners");
-    let said = Said::context(&on);
-    flag.change(owners[0], &flag_key, &Operation::Disable, &said, &w(2)).await.expect("two");
-    set.change(lonely, KEY, &add(&["both", "there"]), &Said::nothing(), &w(1)).await.expect("one");
+    set.change(owners[0], KEY, &removal, &params, &w(2)).await.expect("two owners");
+    let params = WriteParams::context(&flag_context);
+    flag.change(owners[0], &flag_key, &Operation::Disable, &params, &w(2))
+        .await
+        .expect("two replicas are available");
+    set.change(isolated, KEY, &add(&["both", "there"]), &WriteParams::none(), &w(1))
+        .await
+        .expect("one replica is available");
     let enable = Operation::Enable;
-    flag.change(lonely, &flag_key, &enable, &Said::nothing(), &w(1)).await.expect("one");
+    flag.change(isolated, &flag_key, &enable, &WriteParams::none(), &w(1))
+        .await
+        .expect("one replica is available");
 
-    cluster.rejoin(lonely);
-    cluster.release_exchange();
-    tokio::time::sleep(SOON).await;
-    let expected = Shown::elements(&["both", "here", "stays", "there"]);
-    set.assert_whole(&cluster, KEY, &expected).await;
-    flag.assert_whole(&cluster, &flag_key, &Shown::IsOn(true)).await;
+    cluster.rejoin(isolated);
+    cluster.enable_anti_entropy();
+    tokio::time::sleep(CONVERGENCE_TIME).await;
+    let expected = VisibleValue::elements(&["both", "here", "stays", "there"]);
+    set.assert_converged(&cluster, KEY, &expected).await;
+    flag.assert_converged(&cluster, &flag_key, &VisibleValue::IsOn(true)).await;
 }
 
-/// A thousand increments by eight sessions over links that lose messages, at coordinators that are paused in turn. Whatever
-/// ended without an answer is repeated elsewhere, with the same number. The counter reads a thousand.
+/// Eight sessions send a thousand increments over lossy links. An increment that gets no reply is
+/// retried on another node with the same sequence number.
 #[tokio::test(start_paused = true)]
-async fn a_thousand_increments_count_a_thousand() {
+async fn retried_session_increments_count_exactly_once() {
     const SESSIONS: u64 = 8;
     const EACH: i64 = 125;
-    let mut cluster = Cluster::start(5).await;
-    cluster.release_exchange();
-    let bucket = Bucket::create(&cluster, Kind::Counter).await.among_losses();
+    let mut cluster = TestCluster::start(5).await;
+    cluster.enable_anti_entropy();
+    let bucket = TestBucket::create(&cluster, Kind::Counter).await.tolerating_timeouts();
     let delay = (Duration::from_millis(1), Duration::from_millis(20));
-    let weather = Weather { delay, lost: 60, doubled: 30 };
+    let conditions = LinkConditions { delay, lost: 60, duplicated: 30 };
     let nodes = cluster.up();
     let ends = || nodes.iter().copied().chain([CLIENT]);
     for (from, to) in ends().flat_map(|from| ends().map(move |to| (from, to))) {
-        cluster.network.set_weather(from, to, weather);
+        cluster.network.set_conditions(from, to, conditions);
     }
-    let with = With { timeout_ms: 100, ..w(2) };
+    let options = RequestOptions { timeout_ms: 100, ..w(2) };
     let mut all = Vec::new();
     for session in 1..=SESSIONS {
-        let (bucket, nodes, with) = (bucket.clone(), nodes.clone(), with.clone());
+        let (bucket, nodes, options) = (bucket.clone(), nodes.clone(), options.clone());
         all.push(tokio::spawn(async move {
-            let mut chance = SeededRng::of_seed(session);
+            let mut rng = SeededRng::from_seed(session);
             let (mut total, mut repeated) = (0, 0);
             for sequence in 1..=EACH as u64 {
                 total += 1;
-                let increment = counted(session.into(), sequence, total);
+                let increment = session_increment(session.into(), sequence, total);
                 loop {
-                    let via = chance.of(&nodes);
-                    let said = Said::nothing();
-                    match bucket.change(via, KEY, &increment, &said, &with).await {
+                    let via = rng.choose(&nodes);
+                    let params = WriteParams::none();
+                    match bucket.change(via, KEY, &increment, &params, &options).await {
                         Ok(_) => break,
                         Err(_) => repeated += 1,
                     }
@@ -386,130 +415,141 @@ async fn a_thousand_increments_count_a_thousand() {
     }
     assert!(repeated >= 100, "{repeated} of a thousand were repeated, and a tenth should be");
     for (from, to) in ends().flat_map(|from| ends().map(move |to| (from, to))) {
-        cluster.network.set_weather(from, to, Weather::default());
+        cluster.network.set_conditions(from, to, LinkConditions::default());
     }
-    assert_eq!(bucket.shown(nodes[0], KEY).await, Shown::Number(1000));
-    tokio::time::sleep(SOON).await;
-    bucket.assert_whole(&cluster, KEY, &Shown::Number(1000)).await;
+    assert_eq!(bucket.read_value(nodes[0], KEY).await, VisibleValue::Number(1000));
+    tokio::time::sleep(CONVERGENCE_TIME).await;
+    bucket.assert_converged(&cluster, KEY, &VisibleValue::Number(1000)).await;
 }
 
-/// An increment whose answer was lost is certain as soon as the next one of its session is acknowledged, be its coordinator
-/// gone for ever.
+/// This holds even if the coordinator of the first increment is permanently lost.
 #[tokio::test(start_paused = true)]
-async fn an_unknown_increment_becomes_certain_with_the_next() {
-    let mut cluster = Cluster::start(5).await;
-    let bucket = Bucket::create(&cluster, Kind::Counter).await;
+async fn increment_with_unknown_outcome_is_included_in_the_next_one() {
+    let mut cluster = TestCluster::start(5).await;
+    let bucket = TestBucket::create(&cluster, Kind::Counter).await;
     let owners = bucket.owners(KEY);
     cluster.isolate(owners[0]);
-    let first = counted(9, 1, 40);
-    let with = With { timeout_ms: 200, ..w(2) };
-    let lost = bucket.change(owners[0], KEY, &first, &Said::nothing(), &with).await;
-    assert_ne!(lost.expect_err("alone").effect, Effect::NotApplied);
+    let first = session_increment(9, 1, 40);
+    let options = RequestOptions { timeout_ms: 200, ..w(2) };
+    let lost = bucket.change(owners[0], KEY, &first, &WriteParams::none(), &options).await;
+    assert_ne!(lost.expect_err("the node is isolated").effect, WriteEffect::NotApplied);
     cluster.wipe(owners[0]);
-    bucket.apply(owners[1], KEY, &counted(9, 2, 42)).await;
+    bucket.apply(owners[1], KEY, &session_increment(9, 2, 42)).await;
     let found = bucket.find(owners[1], KEY, None, &r(2)).await.expect("two owners");
-    assert_eq!(shown(&found), Shown::Number(42));
-    // and the first one, which somebody repeats hours later, changes nothing
+    assert_eq!(visible_value(&found), VisibleValue::Number(42));
+    // Retrying the first increment hours later changes nothing.
     tokio::time::sleep(Duration::from_secs(10_000)).await;
     bucket.apply(owners[2], KEY, &first).await;
     let found = bucket.find(owners[1], KEY, None, &r(2)).await.expect("two owners");
-    assert_eq!(shown(&found), Shown::Number(42));
+    assert_eq!(visible_value(&found), VisibleValue::Number(42));
 }
 
-/// The same put, sent again through another coordinator because no answer came, is shown once; two puts of one value are
-/// two.
+/// A put that is retried through another coordinator is returned once, whereas two separate puts of
+/// the same value are siblings.
 #[tokio::test(start_paused = true)]
-async fn a_put_that_is_repeated_is_shown_once() {
-    let cluster = Cluster::start(5).await;
+async fn retried_put_is_returned_once() {
+    let cluster = TestCluster::start(5).await;
     for kind in [Kind::Register, Kind::Map] {
-        let bucket = Bucket::create(&cluster, kind).await;
+        let bucket = TestBucket::create(&cluster, kind).await;
         let owners = bucket.owners(KEY);
         let write = match kind {
             Kind::Register => put("v"),
             _ => update(&[("name", Kind::Register, put("v"))]),
         };
         let texts = |texts: &[&str]| match kind {
-            Kind::Register => Shown::values(texts),
-            _ => Shown::Fields(vec![("name".into(), Shown::values(texts))]),
+            Kind::Register => VisibleValue::values(texts),
+            _ => VisibleValue::Fields(vec![("name".into(), VisibleValue::values(texts))]),
         };
-        // both at the same time, so that neither has seen the other
-        let said = Said { operation: Some(777), ..Said::nothing() };
+        // Concurrent, so that neither coordinator has seen the other write.
+        let params = WriteParams { operation: Some(777), ..WriteParams::none() };
         let all = w(3);
         let (one, two) = tokio::join!(
-            bucket.change(owners[0], KEY, &write, &said, &all),
-            bucket.change(owners[1], KEY, &write, &said, &all),
+            bucket.change(owners[0], KEY, &write, &params, &all),
+            bucket.change(owners[1], KEY, &write, &params, &all),
         );
-        assert_ne!(one.expect("up").dot, two.expect("up").dot, "it was carried out twice");
+        assert_ne!(
+            one.expect("the owners are up").dot,
+            two.expect("the owners are up").dot,
+            "it was executed twice"
+        );
         for owner in &owners {
-            assert_eq!(bucket.shown(*owner, KEY).await, texts(&["v"]), "{kind} at {owner}");
+            assert_eq!(bucket.read_value(*owner, KEY).await, texts(&["v"]), "{kind} at {owner}");
         }
         if kind == Kind::Register {
             bucket.apply(owners[2], KEY, &write).await;
-            assert_eq!(bucket.shown(owners[0], KEY).await, texts(&["v", "v"]));
+            assert_eq!(bucket.read_value(owners[0], KEY).await, texts(&["v", "v"]));
         }
-        let seen = bucket.find(owners[0], KEY, None, &r(3)).await.expect("up").context;
+        let read_context =
+            bucket.find(owners[0], KEY, None, &r(3)).await.expect("the owners are up").context;
         let next = match kind {
             Kind::Register => put("next"),
             _ => update(&[("name", Kind::Register, put("next"))]),
         };
-        bucket.change(owners[0], KEY, &next, &Said::context(&seen), &w(3)).await.expect("up");
-        assert_eq!(bucket.shown(owners[1], KEY).await, texts(&["next"]), "both are replaced");
+        bucket
+            .change(owners[0], KEY, &next, &WriteParams::context(&read_context), &w(3))
+            .await
+            .expect("the owners are up");
+        assert_eq!(bucket.read_value(owners[1], KEY).await, texts(&["next"]), "both are replaced");
     }
 }
 
-/// A node whose clock is an hour off takes no value that goes by time. Another one is asked in its place; if there is none,
-/// the reason is told.
+/// A node whose clock is off by an hour forwards writes that need a timestamp. If no other node is
+/// reachable, the error reports the clock problem.
 #[tokio::test(start_paused = true)]
-async fn a_clock_that_is_off_stamps_nothing() {
+async fn node_with_a_skewed_clock_does_not_assign_timestamps() {
     for by_ms in [3_600_000, -3_600_000] {
-        let mut cluster = Cluster::start(5).await;
-        let lww = Bucket::create(&cluster, Kind::Lww).await;
-        let map = Bucket::create(&cluster, Kind::Map).await;
-        let counter = Bucket::create(&cluster, Kind::Counter).await;
+        let mut cluster = TestCluster::start(5).await;
+        let lww = TestBucket::create(&cluster, Kind::Lww).await;
+        let map = TestBucket::create(&cluster, Kind::Map).await;
+        let counter = TestBucket::create(&cluster, Kind::Counter).await;
         let owners = lww.owners(KEY);
-        let off = owners[0];
-        cluster.clock(off).jump(by_ms);
-        assert!(!cluster.status(off).await.clock_problem.is_empty());
+        let skewed = owners[0];
+        cluster.clock(skewed).jump(by_ms);
+        assert!(!cluster.status(skewed).await.clock_problem.is_empty());
 
-        let stored = lww.apply(off, KEY, &put("elsewhere")).await;
-        assert_ne!(stored.receipt.coordinator, off.0, "another node has stamped it");
+        let stored = lww.apply(skewed, KEY, &put("elsewhere")).await;
+        assert_ne!(stored.receipt.coordinator, skewed.0, "another node assigned the timestamp");
         let field = update(&[("latest", Kind::Lww, put("v"))]);
-        let key = map.keys_beside(&lww.row(KEY), 1).remove(0);
-        assert_ne!(map.apply(off, &key, &field).await.receipt.coordinator, off.0);
+        let key = map.keys_in_same_partition(&lww.row(KEY), 1).remove(0);
+        assert_ne!(map.apply(skewed, &key, &field).await.receipt.coordinator, skewed.0);
         let count = update(&[("count", Kind::Counter, once(1))]);
-        assert_eq!(map.apply(off, &key, &count).await.receipt.coordinator, off.0, "no stamp");
-        let key = counter.keys_beside(&lww.row(KEY), 1).remove(0);
-        assert_eq!(counter.apply(off, &key, &once(1)).await.receipt.coordinator, off.0);
+        assert_eq!(
+            map.apply(skewed, &key, &count).await.receipt.coordinator,
+            skewed.0,
+            "no timestamp is needed"
+        );
+        let key = counter.keys_in_same_partition(&lww.row(KEY), 1).remove(0);
+        assert_eq!(counter.apply(skewed, &key, &once(1)).await.receipt.coordinator, skewed.0);
 
-        // a later value of a node whose clock is right wins
+        // A later write through a node with a correct clock wins.
         lww.apply(owners[1], KEY, &put("later")).await;
-        assert_eq!(lww.shown(owners[2], KEY).await, Shown::values(&["later"]));
+        assert_eq!(lww.read_value(owners[2], KEY).await, VisibleValue::values(&["later"]));
 
-        cluster.isolate(off);
+        cluster.isolate(skewed);
         cluster.settle().await;
-        let alone = lww.change(off, KEY, &put("no"), &Said::nothing(), &w(1)).await;
-        let failure = alone.expect_err("there is nobody else");
-        assert_eq!((failure.code, failure.effect), (ErrorCode::ClockOff, Effect::NotApplied));
-        cluster.rejoin(off);
-        cluster.clock(off).jump(-by_ms);
+        let alone = lww.change(skewed, KEY, &put("no"), &WriteParams::none(), &w(1)).await;
+        let failure = alone.expect_err("no other node is reachable");
+        assert_eq!((failure.code, failure.effect), (ErrorCode::ClockSkew, WriteEffect::NotApplied));
+        cluster.rejoin(skewed);
+        cluster.clock(skewed).jump(-by_ms);
         cluster.settle().await;
-        assert_eq!(lww.apply(off, KEY, &put("right")).await.receipt.coordinator, off.0);
-        cluster.release_exchange();
-        tokio::time::sleep(SOON).await;
-        lww.assert_whole(&cluster, KEY, &Shown::values(&["right"])).await;
+        assert_eq!(lww.apply(skewed, KEY, &put("right")).await.receipt.coordinator, skewed.0);
+        cluster.enable_anti_entropy();
+        tokio::time::sleep(CONVERGENCE_TIME).await;
+        lww.assert_converged(&cluster, KEY, &VisibleValue::values(&["right"])).await;
     }
 }
 
-/// What a value does not allow is refused with the rule's name, and nothing has changed.
+/// Each is rejected with its specific error code.
 #[tokio::test(start_paused = true)]
-async fn what_a_value_does_not_allow_is_refused() {
-    let cluster = Cluster::start(5).await;
+async fn invalid_operations_are_rejected_and_change_nothing() {
+    let cluster = TestCluster::start(5).await;
     let full: Vec<Bytes> = (0..ELEMENTS_MAX).map(|number| number.to_string().into()).collect();
     let mut nested = update(&[("on", Kind::Flag, Operation::Enable)]);
     for _ in 1..9 {
         nested = update(&[("in", Kind::Map, nested)]);
     }
-    let of_max = Field { name: Bytes::from_static(b"max"), kind: Kind::Max };
+    let of_max = MapField { name: Bytes::from_static(b"max"), kind: Kind::Max };
     let cases: Vec<(Kind, Option<Operation>, Operation, ErrorCode)> = vec![
         (Kind::Counter, Some(once(1)), put("v"), ErrorCode::WrongKind),
         (Kind::Set, Some(add(&["a"])), once(1), ErrorCode::WrongKind),
@@ -528,20 +568,23 @@ async fn what_a_value_does_not_allow_is_refused() {
             Kind::Map,
             Some(update(&[("max", Kind::Max, Operation::Raise(1))])),
             Operation::Clear,
-            ErrorCode::KeepsItsValue,
+            ErrorCode::MaxCannotDecrease,
         ),
         (Kind::Map, None, nested, ErrorCode::BadOperation),
     ];
     for (number, (kind, first, refused, code)) in cases.into_iter().enumerate() {
-        let (bucket, key) = (Bucket::create(&cluster, kind).await, format!("k{number}"));
+        let (bucket, key) = (TestBucket::create(&cluster, kind).await, format!("k{number}"));
         let owners = bucket.owners(&key);
         if let Some(first) = first {
-            bucket.change(owners[0], &key, &first, &Said::nothing(), &w(3)).await.expect("good");
+            bucket
+                .change(owners[0], &key, &first, &WriteParams::none(), &w(3))
+                .await
+                .expect("good");
         }
         let before = bucket.state(&cluster, owners[0], &key);
-        let answer = bucket.change(owners[1], &key, &refused, &Said::nothing(), &DEFAULT).await;
+        let answer = bucket.change(owners[1], &key, &refused, &WriteParams::none(), &DEFAULT).await;
         let failure = answer.expect_err("it is refused");
-        assert_eq!((failure.code, failure.effect), (code, Effect::NotApplied), "{failure}");
+        assert_eq!((failure.code, failure.effect), (code, WriteEffect::NotApplied), "{failure}");
         cluster.settle().await;
         for owner in owners {
             assert_eq!(bucket.state(&cluster, owner, &key), before, "{kind}: {code:?}");
@@ -549,28 +592,32 @@ async fn what_a_value_does_not_allow_is_refused() {
     }
 }
 
-/// A write that asks for it returns what a read shows afterwards, also if a node that is no owner hands it over.
+/// This also holds if a non-owner forwards the write.
 #[tokio::test(start_paused = true)]
-async fn a_write_returns_the_reading_after_it() {
-    let cluster = Cluster::start(5).await;
-    let said = Said { returning: true, ..Said::default() };
+async fn returning_write_returns_the_resulting_value() {
+    let cluster = TestCluster::start(5).await;
+    let params = WriteParams { returning: true, ..WriteParams::default() };
     for kind in Kind::MERGED {
-        let bucket = Bucket::create(&cluster, kind).await;
+        let bucket = TestBucket::create(&cluster, kind).await;
         let via = cluster.up().into_iter().find(|node| !bucket.owners(KEY).contains(node));
         let via = via.expect("two of five own no copy");
-        let (operations, _) = story(kind);
+        let (operations, _) = initial_changes(kind);
         let mut counts = Vec::new();
         for operation in &operations {
-            let stored = bucket.change(via, KEY, operation, &said, &w(3)).await;
+            let stored = bucket.change(via, KEY, operation, &params, &w(3)).await;
             let returned = stored.expect("all are up").returned;
-            let reading = Reading::decode(&returned.reading).expect("a reading");
-            assert_eq!(Shown::of(&reading), bucket.shown(via, KEY).await, "{kind}");
+            let reading = ReadValue::decode(&returned.reading).expect("a reading");
+            assert_eq!(
+                VisibleValue::from_reading(&reading),
+                bucket.read_value(via, KEY).await,
+                "{kind}"
+            );
             counts.push((returned.added, returned.removed));
         }
         if kind == Kind::Set {
             assert_eq!(counts, [(2, 0), (1, 0), (0, 1)]);
         }
-        let unasked = bucket.apply(via, KEY, &operations[0]).await;
-        assert!(unasked.returned.reading.is_empty(), "{kind}");
+        let plain = bucket.apply(via, KEY, &operations[0]).await;
+        assert!(plain.returned.reading.is_empty(), "{kind}");
     }
 }

@@ -1,63 +1,68 @@
-//! Keys that grow large: what is refused beforehand, and what becomes of a key that several sides of a cluster have filled.
+//! Large keys: size limits on changes, and keys that exceed the limit after a network partition
+//! heals.
 
 use std::time::Duration;
 
-use atoll_antientropy::{Field, FieldChange, Kind, Operation};
+use atoll_antientropy::{FieldChange, Kind, MapField, Operation};
 use atoll_node::HintLimits;
 use atoll_ring::NodeId;
 use atoll_wire::{
-    Effect, ErrorCode, Repair,
+    ErrorCode, ReadRepairMode, WriteEffect,
     limits::{STATE_BYTES_MAX, VALUE_BYTES_MAX},
 };
 use bytes::Bytes;
 
 use crate::{
-    bucket::{Bucket, Said, Shown, put, update},
-    cluster::{Cluster, With, blind, r, values, w},
+    bucket::{TestBucket, VisibleValue, WriteParams, put, update},
+    cluster::{RequestOptions, TestCluster, blind, r, values, w},
 };
 
 const KEY: &str = "k";
 
-/// Values of the largest size that fit into one key, with what stands around them.
+/// The number of maximum-size values that fit in one key, allowing for metadata.
 const FIT: usize = STATE_BYTES_MAX / VALUE_BYTES_MAX - 1;
 
-/// A map takes fields of a megabyte until it could not be sent about any more. What is there can be replaced, and removed,
-/// and then there is room again.
+/// A map accepts 1 MiB fields up to the state size limit. Existing fields can still be replaced or
+/// removed, which frees space.
 #[tokio::test(start_paused = true)]
 async fn a_change_that_would_make_a_key_too_large_is_refused() {
-    let cluster = Cluster::start(3).await;
-    let bucket = Bucket::create(&cluster, Kind::Map).await;
+    let cluster = TestCluster::start(3).await;
+    let bucket = TestBucket::create(&cluster, Kind::Map).await;
     let via = bucket.owners(KEY)[0];
     let value = "v".repeat(VALUE_BYTES_MAX);
     let set = |number: usize| update(&[(&format!("f{number}"), Kind::Lww, put(&value))]);
     for number in 0..FIT {
         bucket.apply(via, KEY, &set(number)).await;
     }
-    let said = Said::nothing();
-    let failure = bucket.change(via, KEY, &set(FIT), &said, &w(2)).await.expect_err("too large");
-    assert_eq!((failure.code, failure.effect), (ErrorCode::ValueTooLarge, Effect::NotApplied));
-    bucket.apply(via, KEY, &set(0)).await; // as long as the one before
-    let Shown::Fields(fields) = bucket.shown(via, KEY).await else { panic!("a map") };
+    let params = WriteParams::none();
+    let failure = bucket.change(via, KEY, &set(FIT), &params, &w(2)).await.expect_err("too large");
+    assert_eq!((failure.code, failure.effect), (ErrorCode::ValueTooLarge, WriteEffect::NotApplied));
+    bucket.apply(via, KEY, &set(0)).await; // Same size as the value that it replaces.
+    let VisibleValue::Fields(fields) = bucket.read_value(via, KEY).await else { panic!("a map") };
     assert_eq!(fields.len(), FIT, "nothing of the refused change is there");
 
-    let first = Field { name: Bytes::from_static(b"f0"), kind: Kind::Lww };
+    let first = MapField { name: Bytes::from_static(b"f0"), kind: Kind::Lww };
     bucket.apply(via, KEY, &Operation::Update(vec![(first, FieldChange::Remove)])).await;
     bucket.apply(via, KEY, &set(FIT)).await;
 }
 
-/// Five sides fill a key, each as far as it may. When they meet it is larger than any change may make it, and all the same it
-/// is read, repaired, replaced and deleted.
+/// Five isolated nodes each fill a key up to the limit. The merged state exceeds the limit but can
+/// still be read, repaired and deleted.
 #[tokio::test(start_paused = true)]
-async fn what_merging_made_too_large_is_read_repaired_and_deleted() {
-    let no_hints = HintLimits { bytes_per_owner_max: 0, away_max: Duration::from_secs(100_000) };
-    let cluster = Cluster::start_of(5, 5, no_hints).await;
+async fn key_that_exceeds_the_limit_after_a_merge_is_still_usable() {
+    let no_hints =
+        HintLimits { bytes_per_owner_max: 0, downtime_max: Duration::from_secs(100_000) };
+    let cluster = TestCluster::start_with_replicas(5, 5, no_hints).await;
     let nodes: Vec<NodeId> = cluster.up();
     nodes.iter().for_each(|node| cluster.isolate(*node));
     cluster.settle().await;
     let value = "v".repeat(VALUE_BYTES_MAX);
     for node in &nodes {
         for _ in 0..FIT {
-            cluster.put(*node, KEY, &value, &blind(), &w(1)).await.expect("itself");
+            cluster
+                .put(*node, KEY, &value, &blind(), &w(1))
+                .await
+                .expect("the node stores it locally");
         }
         let failure = cluster.put(*node, KEY, &value, &blind(), &w(1)).await;
         assert_eq!(failure.expect_err("too large").code, ErrorCode::ValueTooLarge);
@@ -65,8 +70,9 @@ async fn what_merging_made_too_large_is_read_repaired_and_deleted() {
     cluster.heal();
     cluster.settle().await;
 
-    let patient = With { timeout_ms: 20_000, repair: Repair::Blocking, ..r(5) };
-    let all = cluster.get(nodes[0], KEY, &patient).await.expect("it can be sent");
+    let long_timeout =
+        RequestOptions { timeout_ms: 20_000, repair: ReadRepairMode::Blocking, ..r(5) };
+    let all = cluster.get(nodes[0], KEY, &long_timeout).await.expect("it can be sent");
     assert_eq!(values(&all).len(), nodes.len() * FIT);
     for node in &nodes {
         let state = cluster.state(*node, KEY).expect("repaired");
@@ -75,6 +81,9 @@ async fn what_merging_made_too_large_is_read_repaired_and_deleted() {
     let failure = cluster.put(nodes[1], KEY, "more", &blind(), &w(1)).await;
     let code = failure.expect_err("it is too large already").code;
     assert!(matches!(code, ErrorCode::TooManySiblings | ErrorCode::ValueTooLarge), "{code:?}");
-    cluster.delete(nodes[2], KEY, &blind(), &With { w: Some(5), ..patient }).await.expect("goes");
-    cluster.assert_whole(KEY, &[]).await;
+    cluster
+        .delete(nodes[2], KEY, &blind(), &RequestOptions { w: Some(5), ..long_timeout })
+        .await
+        .expect("the delete succeeds");
+    cluster.assert_converged(KEY, &[]).await;
 }

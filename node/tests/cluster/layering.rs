@@ -19,7 +19,7 @@ const LAYERS: &[&[&str]] = &[
     &["membership", "strong"],
     &["backup", "coordinate"],
     &["repair"],
-    &["collection"],
+    &["gc"],
     &["rebalance"],
     &["node"],
     &["run"],
@@ -157,9 +157,9 @@ fn root_names(lib: &str) -> RootNames {
     names
 }
 
-/// Splits Rust code into words, `::` and punctuation. Drops line comments and literals.
+/// Splits Rust code into identifiers, `::` and punctuation. Drops line comments and literals.
 fn tokens(code: &str) -> Vec<&str> {
-    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    let is_identifier_char = |c: char| c.is_alphanumeric() || c == '_';
     let (mut tokens, mut rest) = (Vec::new(), code.trim_start());
     while let Some(first) = rest.chars().next() {
         let (length, is_token) = match rest.as_bytes() {
@@ -167,7 +167,9 @@ fn tokens(code: &str) -> Vec<&str> {
             [b'r', b'#', b'"', ..] => (rest.find("\"#").expect("the string ends") + 2, false),
             [b'"', ..] | [b'\'', b'\\', ..] | [b'\'', _, b'\'', ..] => (quoted_length(rest), false),
             [b':', b':', ..] => (2, true),
-            _ if is_word(first) => (rest.find(|c| !is_word(c)).unwrap_or(rest.len()), true),
+            _ if is_identifier_char(first) => {
+                (rest.find(|c| !is_identifier_char(c)).unwrap_or(rest.len()), true)
+            }
             _ => (first.len_utf8(), true),
         };
         tokens.extend(is_token.then(|| &rest[..length]));

@@ -1,100 +1,105 @@
-//! What a node takes on when its thread never comes to rest, and what it refuses.
+//! Load shedding on a node whose thread is never idle.
 
 use std::time::Duration;
 
-use atoll_node::IN_WORK_ALWAYS;
+use atoll_node::IN_FLIGHT_LIMIT_MIN;
 use atoll_ring::NodeId;
-use atoll_wire::{Effect, ErrorCode, Failure};
+use atoll_wire::{ErrorCode, Failure, WriteEffect};
 use futures_util::future::join_all;
 use tokio::{task::JoinSet, time::Instant};
 
-use crate::cluster::{Cluster, blind, w};
+use crate::cluster::{TestCluster, blind, w};
 
 const NODE: NodeId = NodeId(1);
 
-/// Puts arrive through the node, one per millisecond. Gives how many were refused.
-async fn one_per_ms(cluster: &Cluster, ms: usize) -> usize {
-    let mut under_way = JoinSet::new();
+/// Sends one put per millisecond through the node. Returns the number rejected.
+async fn steady_load(cluster: &TestCluster, ms: usize) -> usize {
+    let mut in_flight = JoinSet::new();
     for number in 0..ms {
         let client = cluster.client();
         let put =
             async move { client.put(NODE, &format!("k{number}"), "v", &blind(), &w(3)).await };
-        under_way.spawn(put);
+        in_flight.spawn(put);
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    under_way.join_all().await.iter().filter(|outcome| outcome.is_err()).count()
+    in_flight.join_all().await.iter().filter(|outcome| outcome.is_err()).count()
 }
 
-/// Puts arrive through the node, all in the same moment. Gives the refusals, and when each was heard.
-async fn at_once(cluster: &Cluster, puts: usize) -> Vec<(Failure, Duration)> {
-    let (no_context, of_all, began) = (blind(), w(3), Instant::now());
+/// Sends concurrent puts through the node. Returns the rejections and their latencies.
+async fn burst(cluster: &TestCluster, puts: usize) -> Vec<(Failure, Duration)> {
+    let (no_context, all_owners, started_at) = (blind(), w(3), Instant::now());
     let keys: Vec<String> = (0..puts).map(|number| format!("k{number}")).collect();
     let puts = keys.iter().map(async |key| {
-        let put = cluster.put(NODE, key, "v", &no_context, &of_all).await;
-        put.map_err(|failure| (failure, began.elapsed()))
+        let put = cluster.put(NODE, key, "v", &no_context, &all_owners).await;
+        put.map_err(|failure| (failure, started_at.elapsed()))
     });
     join_all(puts).await.into_iter().filter_map(Result::err).collect()
 }
 
-/// What was seen: at twice the load that a cluster can bear nothing was refused, every request was begun, and most were
-/// finished after their time. Now a node whose thread has not rested for some time takes on as much as it has finished in the
-/// last tenth of a second, and says of the rest at once that nothing was done. A node that does rest refuses nothing.
+/// Regression test: at twice its capacity a cluster rejected nothing and finished most requests
+/// after their deadline. A node whose thread has been busy for a while now admits as many requests
+/// as it finished in the last 100 ms, and immediately rejects the rest as not applied. A node with
+/// idle time rejects nothing.
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_node_sheds_load_at_once() {
-    let cluster = Cluster::start(3).await;
-    assert_eq!(one_per_ms(&cluster, 300).await, 0);
-    assert_eq!(at_once(&cluster, 300).await.len(), 0, "a burst is no overload");
+    let cluster = TestCluster::start(3).await;
+    assert_eq!(steady_load(&cluster, 300).await, 0);
+    assert_eq!(burst(&cluster, 300).await.len(), 0, "a burst is not an overload");
 
-    cluster.clock(NODE).never_rests(true);
-    assert_eq!(one_per_ms(&cluster, 90).await, 0);
-    assert_eq!(at_once(&cluster, 300).await.len(), 0, "it may have to share its core for a moment");
-    assert_eq!(one_per_ms(&cluster, 2000).await, 0, "it is busy, and finishes what comes");
-    let refused = at_once(&cluster, 300).await;
+    cluster.clock(NODE).set_always_busy(true);
+    assert_eq!(steady_load(&cluster, 90).await, 0);
+    assert_eq!(burst(&cluster, 300).await.len(), 0, "it may be sharing its core briefly");
+    assert_eq!(steady_load(&cluster, 2000).await, 0, "it is busy but keeps up");
+    let refused = burst(&cluster, 300).await;
     assert!((190..=210).contains(&refused.len()), "{} of 300, after 100 in 100 ms", refused.len());
     for (failure, after) in refused {
-        assert_eq!((failure.code, failure.effect), (ErrorCode::Overloaded, Effect::NotApplied));
+        assert_eq!(
+            (failure.code, failure.effect),
+            (ErrorCode::Overloaded, WriteEffect::NotApplied)
+        );
         assert!(failure.retry_after_ms > 0);
-        assert!(after < Duration::from_millis(5), "heard after {after:?}");
+        assert!(after < Duration::from_millis(5), "rejected after {after:?}");
     }
 
-    cluster.clock(NODE).never_rests(false);
-    assert_eq!(one_per_ms(&cluster, 300).await, 0);
-    assert_ne!(at_once(&cluster, 300).await.len(), 0, "it takes on more step by step");
-    assert_eq!(one_per_ms(&cluster, 2000).await, 0);
-    assert_eq!(at_once(&cluster, 300).await.len(), 0, "it keeps up again");
+    cluster.clock(NODE).set_always_busy(false);
+    assert_eq!(steady_load(&cluster, 300).await, 0);
+    assert_ne!(burst(&cluster, 300).await.len(), 0, "the limit rises gradually");
+    assert_eq!(steady_load(&cluster, 2000).await, 0);
+    assert_eq!(burst(&cluster, 300).await.len(), 0, "it keeps up again");
 }
 
-/// What was seen: at four times what a node can do, it was free for a moment whenever it had refused most, took everything on
-/// again until it had been busy for long enough, and was then too late for all of that. Now it is wary for some seconds.
+/// Regression test: at four times its capacity, a node was briefly idle whenever it had rejected
+/// most requests. It then admitted everything until it had been busy long enough again, and missed
+/// all those deadlines. It now starts shedding sooner for a few seconds after an overload.
 #[tokio::test(start_paused = true)]
 async fn load_shedding_begins_sooner_after_an_overload() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     let refused_after_busy_ms = async |ms| {
-        cluster.clock(NODE).never_rests(true);
-        assert_eq!(one_per_ms(&cluster, ms).await, 0);
-        let refused = at_once(&cluster, 300).await.len();
-        cluster.clock(NODE).never_rests(false);
+        cluster.clock(NODE).set_always_busy(true);
+        assert_eq!(steady_load(&cluster, ms).await, 0);
+        let refused = burst(&cluster, 300).await.len();
+        cluster.clock(NODE).set_always_busy(false);
         refused
     };
-    assert_eq!(one_per_ms(&cluster, 300).await, 0);
+    assert_eq!(steady_load(&cluster, 300).await, 0);
     assert_eq!(refused_after_busy_ms(90).await, 0, "not yet");
     assert_ne!(refused_after_busy_ms(2000).await, 0, "too busy for too long");
-    assert_eq!(one_per_ms(&cluster, 1500).await, 0);
+    assert_eq!(steady_load(&cluster, 1500).await, 0);
     assert_ne!(refused_after_busy_ms(90).await, 0, "sooner than the first time");
-    assert_eq!(one_per_ms(&cluster, 8000).await, 0);
-    assert_eq!(refused_after_busy_ms(90).await, 0, "all is forgotten");
+    assert_eq!(steady_load(&cluster, 8000).await, 0);
+    assert_eq!(refused_after_busy_ms(90).await, 0, "the overload is forgotten");
 }
 
-/// However busy a node is, a few dozen requests at a time are taken on; and what other nodes ask for is done, for it belongs
-/// to requests that were taken on there.
+/// A few dozen concurrent requests are admitted however busy the node is. Requests from other nodes
+/// are always served, because they belong to client requests that were already admitted.
 #[tokio::test(start_paused = true)]
 async fn load_shedding_always_admits_a_few_requests() {
-    let cluster = Cluster::start(3).await;
-    cluster.clock(NODE).never_rests(true);
+    let cluster = TestCluster::start(3).await;
+    cluster.clock(NODE).set_always_busy(true);
     cluster.settle().await;
-    let (no_context, of_all) = (blind(), w(3));
-    let beside = cluster.put(NodeId(2), "beside", "v", &no_context, &of_all);
-    let (refused, beside) = tokio::join!(at_once(&cluster, IN_WORK_ALWAYS + 8), beside);
+    let (no_context, all_owners) = (blind(), w(3));
+    let remote_put = cluster.put(NodeId(2), "beside", "v", &no_context, &all_owners);
+    let (refused, beside) = tokio::join!(burst(&cluster, IN_FLIGHT_LIMIT_MIN + 8), remote_put);
     assert_eq!(refused.len(), 8);
     beside.expect("the busy node is an owner, too");
 }

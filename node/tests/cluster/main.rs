@@ -1,26 +1,25 @@
-//! Whole clusters in one thread: real nodes over a network and disks in memory, on virtual time.
+//! Cluster tests on a single thread: real nodes with an in-memory network and disks, running in
+//! virtual time.
 //!
-//! `cluster` builds them and speaks to them as a client does; the other modules ask, one subject each, what a user could
-//! notice (random histories are the business of `testnet/sim`). Disks lose what was not synced when their node crashes, so "acknowledged"
-//! means what it says.
+//! `cluster` builds a cluster and acts as its client. Each other module tests one area of
+//! user-visible behavior; randomized histories are covered by `testnet/sim`. A crash discards
+//! everything that was not synced, so the tests verify real durability.
 
 mod authorization;
 mod backup;
 mod backup_cut;
 mod backup_verify;
 mod batches;
-mod blocking;
+mod blocking_read_repair;
 mod bucket;
 mod buckets;
 mod change_cost;
 mod clock;
 mod cluster;
-mod collection;
 mod coordinators;
 mod counting;
 mod damaged_ranges;
 mod damaged_strong_keys;
-mod doubt;
 mod dump;
 mod durability;
 mod engine;
@@ -32,6 +31,7 @@ mod failing_disk;
 mod failures;
 mod fencing;
 mod full_disk;
+mod gc;
 mod hedge;
 mod hints;
 mod kinds;
@@ -45,6 +45,7 @@ mod permissions;
 mod quarantine;
 mod quorums;
 mod rebalance;
+mod recovery;
 mod removed_access;
 mod repair;
 mod replans;

@@ -1,200 +1,239 @@
-//! Partitions that move: copied by whoever joins, forgotten by whoever leaves, with crashes and cancels in between.
+//! Partition moves: the joining owner copies the data and the leaving owner removes it, with
+//! crashes and cancellations in between.
 //!
-//! The tests say themselves when a move begins and when it is finished; nobody leads a log.
+//! There is no membership log leader. The tests start and finish moves themselves.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_antientropy::{Actor, Context, Event, State};
+use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent};
 use atoll_node::{
-    Faults,
-    storage::{Space, Store as _, Write, record::Record, summary::Summary},
-    testing::faulty_store::Step,
+    StoreFaults,
+    storage::{Keyspace, RowWrite, Store as _, record::StoredRecord, summary::RecordSummary},
+    testing::faulty_store::MoveStep,
 };
-use atoll_ring::{Command, Entry, Epoch, NodeId, Owners, Partition, Plan, Wish};
+use atoll_ring::{
+    Epoch, MembershipCommand, MembershipEntry, NodeId, Partition, PartitionOwners, RebalancePlan,
+    TopologyChange,
+};
 use atoll_wire::{
-    BucketId, Copy, Envelope, ErrorCode, Lane, MoveReport, MovesQuery, MovesReport, Reply, Request,
-    Role,
+    BucketId, Channel, CopyRequest, Envelope, ErrorCode, MoveReport, MovesQuery, MovesReport,
+    Reply, Request, Role,
 };
 use bytes::Bytes;
 
 use crate::{
-    cluster::{Cluster, DEFAULT, blind, r, values, w},
+    cluster::{DEFAULT, TestCluster, blind, r, values, w},
     exchange::assert_trees,
 };
 
-/// A key, and others of its partition.
+/// A key, and the number of keys written to its partition.
 const KEY: &str = "k";
 const KEYS: usize = 120;
 
-/// Bytes of a value when a partition shall take several pages.
+/// The value size that makes a partition span several pages.
 const LARGE: usize = 50_000;
 
-/// Rows in one leaf of a tree at most, and a few: what may be sent again although it is equal.
+/// Slightly more than the maximum rows in one leaf of a tree, which bounds the number of equal rows
+/// that may be resent.
 const LEAF: u64 = 40;
 
-/// Five nodes of which three own the partition of [`KEY`], and a ring that the test changes.
-pub struct Ring {
-    pub cluster: Cluster,
+/// Five nodes, three of which own the partition of [`KEY`], with helpers for changing the ring.
+pub struct RebalanceFixture {
+    pub cluster: TestCluster,
     keys: Vec<String>,
     pub partition: Partition,
-    /// The owners at first, then the two others.
-    pub at: Vec<NodeId>,
+    /// The initial owners, followed by the other two nodes.
+    pub nodes: Vec<NodeId>,
 }
 
-impl Ring {
+impl RebalanceFixture {
     /// A cluster with some keys in the partition.
-    pub async fn start() -> Ring {
-        Ring::start_with("v").await
+    pub async fn start() -> RebalanceFixture {
+        RebalanceFixture::start_with("v").await
     }
 
-    async fn start_with(value: &str) -> Ring {
-        let cluster = Cluster::start(5).await;
-        let keys = cluster.neighbours(KEY, KEYS);
+    async fn start_with(value: &str) -> RebalanceFixture {
+        let cluster = TestCluster::start(5).await;
+        let keys = cluster.keys_in_same_partition(KEY, KEYS);
         let partition = Partition(u16::from_be_bytes([cluster.row(KEY)[0], cluster.row(KEY)[1]]));
-        let mut at = cluster.owners(KEY);
-        at.extend((1..=5).map(NodeId).filter(|node| !cluster.owners(KEY).contains(node)));
+        let mut nodes = cluster.owners(KEY);
+        nodes.extend((1..=5).map(NodeId).filter(|node| !cluster.owners(KEY).contains(node)));
         for key in &keys {
-            cluster.put(at[0], key, value, &blind(), &w(3)).await.expect("all are up");
+            cluster.put(nodes[0], key, value, &blind(), &w(3)).await.expect("all are up");
         }
-        Ring { cluster, keys, partition, at }
+        RebalanceFixture { cluster, keys, partition, nodes }
     }
 
-    /// The next view, known to one node; the others hear of it.
-    pub async fn change(&mut self, command: Command) {
-        let via = *self.cluster.up().first().expect("somebody runs");
+    /// Installs the next view on one node and lets it propagate to the others.
+    pub async fn change(&mut self, command: MembershipCommand) {
+        let via = *self.cluster.up().first().expect("a node is running");
         self.change_at(via, command).await;
         self.cluster.settle().await;
     }
 
-    async fn change_at(&mut self, via: NodeId, command: Command) {
+    async fn change_at(&mut self, via: NodeId, command: MembershipCommand) {
         let view = &self.cluster.view;
-        let entry = Entry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
-        let next = view.apply(&entry).expect("it fits");
+        let entry = MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
+        let next = view.apply(&entry).expect("the ring change is valid");
         self.cluster.view = Arc::new(next.clone());
-        self.cluster.node(via).adopt(next, &[], Vec::new()).await.expect("memory");
+        self.cluster
+            .node(via)
+            .adopt(next, &[], Vec::new())
+            .await
+            .expect("the in-memory store does not fail");
     }
 
-    /// The partition shall go to these, given as places in `at`.
-    pub async fn want(&mut self, target: &[usize]) {
-        self.want_with(Wish::Rebalance, target).await;
+    /// Plans a move of the partition to the nodes at these positions in `nodes`.
+    pub async fn plan_move(&mut self, target: &[usize]) {
+        self.plan_move_with(TopologyChange::Rebalance, target).await;
     }
 
-    async fn want_with(&mut self, wish: Wish, target: &[usize]) {
-        let target = target.iter().map(|place| self.at[*place]).collect();
-        // the dead have to give up all they own
-        let mut moves = match wish {
-            Wish::RemoveDead { .. } => Plan::of(&self.cluster.view, &wish).expect("it fits").moves,
+    async fn plan_move_with(&mut self, topology_change: TopologyChange, target: &[usize]) {
+        let target = target.iter().map(|position| self.nodes[*position]).collect();
+        // A dead node must give up all its partitions.
+        let mut moves = match topology_change {
+            TopologyChange::RemoveDead { .. } => {
+                RebalancePlan::new(&self.cluster.view, &topology_change)
+                    .expect("the ring change is valid")
+                    .moves
+            }
             _ => BTreeMap::new(),
         };
         moves.insert(self.partition, target);
-        self.change(Command::Change { base: self.cluster.view.epoch(), wish, moves }).await;
+        self.change(MembershipCommand::Change {
+            base: self.cluster.view.epoch(),
+            change: topology_change,
+            moves,
+        })
+        .await;
     }
 
     pub async fn begin(&mut self) {
-        self.change(Command::Begin { partitions: vec![self.partition] }).await;
+        self.change(MembershipCommand::Begin { partitions: vec![self.partition] }).await;
     }
 
     pub async fn finish(&mut self) {
         let session = self.cluster.view.last_changed(self.partition);
-        self.change(Command::Finish { partitions: vec![(self.partition, session)] }).await;
+        self.change(MembershipCommand::Finish { partitions: vec![(self.partition, session)] })
+            .await;
     }
 
-    /// The node at this place waits at these steps, and at no others.
-    pub fn hold(&self, place: usize, steps: &[Step]) {
-        self.cluster.faults(self.at[place]).hold(steps.iter().copied());
+    /// Pauses the node at this position at exactly these steps.
+    pub fn hold(&self, position: usize, steps: &[MoveStep]) {
+        self.cluster.faults(self.nodes[position]).hold(steps.iter().copied());
     }
 
-    /// Starts a node that waits at these steps.
-    async fn boot_held(&mut self, place: usize, steps: &[Step]) {
-        let faults = Faults::new();
+    /// Starts a node that pauses at these steps.
+    async fn boot_held(&mut self, position: usize, steps: &[MoveStep]) {
+        let faults = StoreFaults::new();
         faults.hold(steps.iter().copied());
-        self.cluster.boot_with(self.at[place], faults).await.expect("memory");
+        self.cluster
+            .boot_with(self.nodes[position], faults)
+            .await
+            .expect("the in-memory store does not fail");
         self.cluster.settle().await;
     }
 
-    async fn report(&self, place: usize) -> MovesReport {
-        let asked = Request::Moves(MovesQuery {});
-        match self.cluster.client().call(self.at[place], asked, 1000).await {
+    async fn report(&self, position: usize) -> MovesReport {
+        let request = Request::Moves(MovesQuery {});
+        match self.cluster.client().call(self.nodes[position], request, 1000).await {
             Ok(Reply::Moves(report)) => report,
-            other => panic!("a query for moves was answered with {other:?}"),
+            other => panic!("unexpected reply to a query for moves: {other:?}"),
         }
     }
 
-    /// What a node says of the partition's move.
-    async fn says(&self, place: usize) -> Option<MoveReport> {
-        let moves = self.report(place).await.read().expect("a report");
+    /// Returns a node's report on the partition's move.
+    async fn move_report(&self, position: usize) -> Option<MoveReport> {
+        let moves = self.report(position).await.decode_moves().expect("a report");
         moves.into_iter().find(|one| one.partition == self.partition.0)
     }
 
-    async fn is_done(&self, place: usize) -> bool {
+    async fn is_done(&self, position: usize) -> bool {
         let session = self.cluster.view.last_changed(self.partition).0;
-        self.says(place).await.is_some_and(|one| one.done && one.joins && one.session == session)
+        self.move_report(position)
+            .await
+            .is_some_and(|one| one.done && one.is_joining && one.session == session)
     }
 
     /// Waits until a node has copied everything.
-    pub async fn until_done(&self, place: usize) -> MoveReport {
+    pub async fn wait_until_done(&self, position: usize) -> MoveReport {
         for _ in 0..200 {
-            if self.is_done(place).await {
-                return self.says(place).await.expect("it takes part");
+            if self.is_done(position).await {
+                return self.move_report(position).await.expect("the node is part of the move");
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        panic!("not copied: {:?}", self.says(place).await);
+        panic!("not copied: {:?}", self.move_report(position).await);
     }
 
-    /// Waits until a node has copied about so many keys, and holds it there.
-    async fn until_copied(&self, place: usize, keys: u64) {
-        while self.says(place).await.is_none_or(|one| one.keys.0 < keys) {
+    /// Waits until a node has copied about `keys` keys, then pauses it.
+    async fn wait_until_copied(&self, position: usize, keys: u64) {
+        while self.move_report(position).await.is_none_or(|one| one.keys.0 < keys) {
             self.serve().await;
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        self.hold(place, &[Step::Page]);
+        self.hold(position, &[MoveStep::Page]);
     }
 
-    /// A client is served by source and target, so that a copy takes its time.
+    /// Sends a client request to the source and the target, which throttles the copy.
     async fn serve(&self) {
-        for place in [0, 3] {
-            self.cluster.get(self.at[place], KEY, &r(1)).await.expect("up");
+        for position in [0, 3] {
+            self.cluster.get(self.nodes[position], KEY, &r(1)).await.expect("the owners are up");
         }
     }
 
-    /// A page, asked for in the name of one node from another.
+    /// Requests a page from the node at position `from` on behalf of the node at position `by`.
     async fn page(&self, from: usize, by: usize, session: u64) -> Result<usize, ErrorCode> {
         let envelope = Envelope {
             epoch: Epoch(1),
-            left_ms: 1000,
+            remaining_ms: 1000,
             operation: 0,
             bucket: BucketId::default_bucket(3),
             trace: false,
             role: Role::Node,
         };
         let (partition, after) = (self.partition.0, Bytes::new());
-        let asked = Request::Copy(Copy { partition, session, tokens: (0, u64::MAX), after });
-        let port = self.cluster.network.port(self.at[by]);
-        match port.call(self.at[from], Lane::Bulk, envelope, asked).await.expect("it is up").1 {
-            Reply::Copied(page) => Ok(page.read().expect("a page").len()),
+        let request =
+            Request::Copy(CopyRequest { partition, session, tokens: (0, u64::MAX), after });
+        let port = self.cluster.network.port(self.nodes[by]);
+        match port
+            .call(self.nodes[from], Channel::Bulk, envelope, request)
+            .await
+            .expect("the node is up")
+            .1
+        {
+            Reply::Copied(page) => Ok(page.decode_rows().expect("a page").len()),
             Reply::Failed(failure) => Err(failure.code),
-            other => panic!("a copy was answered with {other:?}"),
+            other => panic!("unexpected reply to a copy: {other:?}"),
         }
     }
 
-    /// Rows of the partition that a node's disk holds, damaged ones included.
-    fn rows(&self, place: usize) -> usize {
+    /// Counts the partition's rows on a node's disk, including corrupt ones.
+    fn rows(&self, position: usize) -> usize {
         let prefix = self.partition.0.to_be_bytes();
-        let store = self.cluster.store(self.at[place]);
-        let rows = |space| store.scan(space, &prefix, None, usize::MAX).expect("memory").len();
-        rows(Space::Data).max(rows(Space::Digests)).max(rows(Space::Quarantine))
+        let store = self.cluster.store(self.nodes[position]);
+        let rows = |space| {
+            store
+                .scan(space, &prefix, None, usize::MAX)
+                .expect("the in-memory store does not fail")
+                .len()
+        };
+        rows(Keyspace::Data).max(rows(Keyspace::Digests)).max(rows(Keyspace::Quarantine))
     }
 
-    /// Everything is where it belongs and nowhere else, and trees say what rows say.
+    /// Asserts that exactly the owners store the data, and that the Merkle trees match the rows.
     async fn assert_settled(&self) {
         tokio::time::sleep(Duration::from_secs(5)).await;
         let owners = self.cluster.view.owners(self.partition);
-        assert!(matches!(owners, Owners::One(_)));
-        for place in 0..5 {
-            let expected = if owners.contains(self.at[place]) { self.keys.len() } else { 0 };
-            assert_eq!(self.rows(place), expected, "rows at place {place}");
-            assert_eq!(self.report(place).await.strays, 0, "strays at place {place}");
+        assert!(matches!(owners, PartitionOwners::One(_)));
+        for position in 0..5 {
+            let expected = if owners.contains(self.nodes[position]) { self.keys.len() } else { 0 };
+            assert_eq!(self.rows(position), expected, "rows at position {position}");
+            assert_eq!(
+                self.report(position).await.orphans,
+                0,
+                "orphaned rows at position {position}"
+            );
         }
         for key in &self.keys {
             let states: Vec<_> =
@@ -204,77 +243,87 @@ impl Ring {
         assert_trees(&self.cluster);
     }
 
-    /// Puts a state under a key directly onto the disk of a node that does not run.
-    fn plant(&self, place: usize, key: &str, state: &State) {
+    /// Writes a state directly to the disk of a stopped node.
+    fn plant(&self, position: usize, key: &str, state: &CrdtState) {
         let row = self.cluster.row(key);
-        let value = Some(Record::encode(&row, None, &state.encode()));
-        let said = Summary::of(state).write(&row);
-        let store = self.cluster.store(self.at[place]);
-        let writes = [Write { space: Space::Data, row, value }, said];
-        store.apply(&writes).and_then(|()| store.sync()).expect("memory");
+        let value = Some(StoredRecord::encode(&row, None, &state.encode()));
+        let summary = RecordSummary::from_state(state).write(&row);
+        let store = self.cluster.store(self.nodes[position]);
+        let writes = [RowWrite { space: Keyspace::Data, row, value }, summary];
+        store
+            .apply(&writes)
+            .and_then(|()| store.sync())
+            .expect("the in-memory store does not fail");
     }
 }
 
-/// A state that nobody else has.
-fn alone(counter: u64) -> State {
-    let event = Event::alone(Actor::new(77, 0), counter);
-    State::put(&Context::new(), event, Bytes::from_static(b"alone"))
+/// Returns a state that no other node has.
+fn unique_state(counter: u64) -> CrdtState {
+    let event = DotEvent::single(Actor::new(77, 0), counter);
+    CrdtState::put(&CausalContext::new(), event, Bytes::from_static(b"alone"))
 }
 
-/// Clients write before, during and after: everything arrives, and nothing is left behind.
+/// Writes before, during and after the move all arrive, and the former owner retains nothing.
 #[tokio::test(start_paused = true)]
 async fn a_partition_moves_while_clients_write() {
-    let mut ring = Ring::start().await;
-    ring.want(&[3, 1, 2]).await;
-    ring.hold(3, &[Step::Page]);
+    let mut ring = RebalanceFixture::start().await;
+    ring.plan_move(&[3, 1, 2]).await;
+    ring.hold(3, &[MoveStep::Page]);
     ring.begin().await;
     assert!(!ring.is_done(3).await);
     for key in ring.keys.clone().iter().step_by(3) {
-        ring.cluster.put(ring.at[1], key, "during", &blind(), &DEFAULT).await.expect("up");
+        ring.cluster
+            .put(ring.nodes[1], key, "during", &blind(), &DEFAULT)
+            .await
+            .expect("the owners are up");
     }
     ring.hold(3, &[]);
-    let copied = ring.until_done(3).await;
+    let copied = ring.wait_until_done(3).await;
     assert_eq!((copied.keys, copied.waits_for), ((KEYS as u64, KEYS as u64), None));
-    let source = ring.says(0).await.expect("it takes part");
-    assert!(!source.joins && !source.done && source.keys.0 == KEYS as u64, "{source:?}");
+    let source = ring.move_report(0).await.expect("the node is part of the move");
+    assert!(!source.is_joining && !source.done && source.keys.0 == KEYS as u64, "{source:?}");
     ring.finish().await;
     for key in ring.keys.clone().iter().step_by(4) {
-        ring.cluster.put(ring.at[2], key, "after", &blind(), &w(3)).await.expect("up");
+        ring.cluster
+            .put(ring.nodes[2], key, "after", &blind(), &w(3))
+            .await
+            .expect("the owners are up");
     }
     for (number, key) in ring.keys.iter().enumerate() {
-        let found = ring.cluster.get(ring.at[3], key, &r(3)).await.expect("up");
+        let found = ring.cluster.get(ring.nodes[3], key, &r(3)).await.expect("the owners are up");
         let siblings = 1 + usize::from(number % 3 == 0) + usize::from(number % 4 == 0);
         assert_eq!(values(&found).len(), siblings, "{key}");
     }
-    ring.cluster.release_exchange();
+    ring.cluster.enable_anti_entropy();
     ring.assert_settled().await;
 }
 
-/// Two owners that change places copy from each other.
 #[tokio::test(start_paused = true)]
-async fn owners_that_change_places_copy_too() {
-    let mut ring = Ring::start().await;
-    ring.cluster.crash(ring.at[0]);
-    ring.plant(0, KEY, &alone(1));
-    ring.cluster.boot(ring.at[0]).await;
-    ring.want(&[1, 0, 2]).await;
+async fn owners_that_swap_positions_copy_from_each_other() {
+    let mut ring = RebalanceFixture::start().await;
+    ring.cluster.crash(ring.nodes[0]);
+    ring.plant(0, KEY, &unique_state(1));
+    ring.cluster.boot(ring.nodes[0]).await;
+    ring.plan_move(&[1, 0, 2]).await;
     ring.begin().await;
-    ring.until_done(0).await;
-    let copied = ring.until_done(1).await;
+    ring.wait_until_done(0).await;
+    let copied = ring.wait_until_done(1).await;
     assert!((1..LEAF).contains(&copied.keys.0), "only where they differ: {copied:?}");
-    assert_eq!(ring.cluster.state(ring.at[1], KEY), ring.cluster.state(ring.at[0], KEY));
+    assert_eq!(ring.cluster.state(ring.nodes[1], KEY), ring.cluster.state(ring.nodes[0], KEY));
     ring.finish().await;
     assert!(!ring.is_done(0).await, "it is over");
 }
 
-/// Whoever watches a move does not slow it down: pages are small while clients are served, and only then.
+/// Pages are small only while clients are being served, and status queries do not count as client
+/// load.
 #[tokio::test(start_paused = true)]
-async fn to_watch_is_not_to_be_served() {
-    let mut ring = Ring::start_with(&"x".repeat(LARGE)).await;
-    ring.want(&[3, 1, 2]).await;
-    ring.hold(3, &[Step::Copy]);
+async fn status_queries_do_not_throttle_a_move() {
+    let mut ring = RebalanceFixture::start_with(&"x".repeat(LARGE)).await;
+    ring.plan_move(&[3, 1, 2]).await;
+    ring.hold(3, &[MoveStep::Copy]);
     ring.begin().await;
-    tokio::time::sleep(Duration::from_secs(2)).await; // those who put the keys have gone
+    // Wait until the initial puts no longer count as load.
+    tokio::time::sleep(Duration::from_secs(2)).await;
     let session = ring.cluster.view.last_changed(ring.partition).0;
     ring.report(0).await;
     let rows = ring.page(0, 3, session).await.expect("a page");
@@ -283,323 +332,347 @@ async fn to_watch_is_not_to_be_served() {
     assert_eq!(ring.page(0, 3, session).await, Ok(1));
 }
 
-/// The target crashes in the middle. When it is back it asks for what is missing, not for what is there.
+/// The target crashes in the middle of the copy. After its restart it requests only the missing
+/// rows.
 #[tokio::test(start_paused = true)]
 async fn a_bootstrap_resumes_after_a_crash() {
-    let mut ring = Ring::start_with(&"x".repeat(LARGE)).await;
-    ring.cluster.network.slow(ring.at[0], ring.at[3], Duration::from_millis(20));
-    ring.want(&[3, 1, 2]).await;
+    let mut ring = RebalanceFixture::start_with(&"x".repeat(LARGE)).await;
+    ring.cluster.network.set_delay(ring.nodes[0], ring.nodes[3], Duration::from_millis(20));
+    ring.plan_move(&[3, 1, 2]).await;
     ring.serve().await;
-    ring.change_at(ring.at[3], Command::Begin { partitions: vec![ring.partition] }).await;
-    ring.until_copied(3, KEYS as u64 / 3).await;
+    ring.change_at(ring.nodes[3], MembershipCommand::Begin { partitions: vec![ring.partition] })
+        .await;
+    ring.wait_until_copied(3, KEYS as u64 / 3).await;
     ring.cluster.settle().await;
-    ring.cluster.crash(ring.at[3]);
-    let there = ring.rows(3);
-    assert!(there > 0 && there < KEYS, "{there} of {KEYS}: not in the middle");
-    ring.cluster.boot(ring.at[3]).await;
-    let copied = ring.until_done(3).await;
-    let missing = (KEYS - there) as u64;
-    assert!((missing..=missing + LEAF).contains(&copied.keys.0), "{there} there, {copied:?}");
+    ring.cluster.crash(ring.nodes[3]);
+    let copied_rows = ring.rows(3);
+    assert!(copied_rows > 0 && copied_rows < KEYS, "{copied_rows} of {KEYS}: not in the middle");
+    ring.cluster.boot(ring.nodes[3]).await;
+    let copied = ring.wait_until_done(3).await;
+    let missing = (KEYS - copied_rows) as u64;
+    assert!((missing..=missing + LEAF).contains(&copied.keys.0), "{copied_rows} there, {copied:?}");
     ring.finish().await;
     ring.assert_settled().await;
 }
 
-/// The target crashes at each step, and the move ends all the same. What was copied and fsynced is not sent again.
+/// The move still completes, and rows that were already fsynced are not sent again.
 #[tokio::test(start_paused = true)]
 async fn a_bootstrapping_node_may_crash_at_every_step() {
-    for step in [Step::Copy, Step::Page, Step::Done] {
-        let mut ring = Ring::start().await;
-        ring.want(&[3, 1, 2]).await;
+    for step in [MoveStep::Copy, MoveStep::Page, MoveStep::Done] {
+        let mut ring = RebalanceFixture::start().await;
+        ring.plan_move(&[3, 1, 2]).await;
         ring.hold(3, &[step]);
         ring.begin().await;
         assert!(!ring.is_done(3).await, "held at {step:?}");
-        ring.cluster.crash(ring.at[3]);
-        assert_eq!(ring.rows(3), if step == Step::Done { KEYS } else { 0 }, "{step:?}");
+        ring.cluster.crash(ring.nodes[3]);
+        assert_eq!(ring.rows(3), if step == MoveStep::Done { KEYS } else { 0 }, "{step:?}");
         ring.boot_held(3, &[step]).await;
         assert!(!ring.is_done(3).await, "held at {step:?} once more");
         ring.hold(3, &[]);
-        let sent = if step == Step::Done { 0 } else { KEYS as u64 };
-        assert_eq!(ring.until_done(3).await.keys.0, sent, "{step:?}");
-        ring.cluster.crash(ring.at[3]);
+        let sent = if step == MoveStep::Done { 0 } else { KEYS as u64 };
+        assert_eq!(ring.wait_until_done(3).await.keys.0, sent, "{step:?}");
+        ring.cluster.crash(ring.nodes[3]);
         assert_eq!(ring.rows(3), KEYS, "done, and so fsynced");
-        ring.cluster.boot(ring.at[3]).await;
-        ring.until_done(3).await;
+        ring.cluster.boot(ring.nodes[3]).await;
+        ring.wait_until_done(3).await;
         ring.finish().await;
         ring.assert_settled().await;
     }
 }
 
-/// The source crashes in the middle. The target names it, waits, and goes on when it is back.
+/// The target reports that it is waiting for the source, and resumes when the source returns.
 #[tokio::test(start_paused = true)]
 async fn a_streaming_source_may_crash() {
-    let mut ring = Ring::start_with(&"x".repeat(LARGE)).await;
-    ring.cluster.network.slow(ring.at[0], ring.at[3], Duration::from_millis(20));
-    ring.want(&[3, 1, 2]).await;
+    let mut ring = RebalanceFixture::start_with(&"x".repeat(LARGE)).await;
+    ring.cluster.network.set_delay(ring.nodes[0], ring.nodes[3], Duration::from_millis(20));
+    ring.plan_move(&[3, 1, 2]).await;
     ring.serve().await;
-    ring.change_at(ring.at[3], Command::Begin { partitions: vec![ring.partition] }).await;
-    ring.until_copied(3, KEYS as u64 / 3).await;
-    ring.cluster.crash(ring.at[0]);
+    ring.change_at(ring.nodes[3], MembershipCommand::Begin { partitions: vec![ring.partition] })
+        .await;
+    ring.wait_until_copied(3, KEYS as u64 / 3).await;
+    ring.cluster.crash(ring.nodes[0]);
     ring.hold(3, &[]);
     tokio::time::sleep(Duration::from_secs(20)).await;
-    let waiting = ring.says(3).await.expect("it takes part");
-    assert_eq!((waiting.done, waiting.waits_for), (false, Some(ring.at[0].0)));
-    ring.cluster.boot(ring.at[0]).await;
-    assert_eq!(ring.until_done(3).await.keys.0, KEYS as u64, "nothing is sent twice");
+    let waiting = ring.move_report(3).await.expect("the node is part of the move");
+    assert_eq!((waiting.done, waiting.waits_for), (false, Some(ring.nodes[0].0)));
+    ring.cluster.boot(ring.nodes[0]).await;
+    assert_eq!(ring.wait_until_done(3).await.keys.0, KEYS as u64, "nothing is sent twice");
     ring.finish().await;
     ring.assert_settled().await;
 }
 
-/// A former owner crashes while it hands over, and goes on when it is back.
+/// The cleanup resumes after its restart.
 #[tokio::test(start_paused = true)]
 async fn a_former_owner_may_crash_during_cleanup() {
-    let mut ring = Ring::start().await;
-    ring.want(&[3, 1, 2]).await;
+    let mut ring = RebalanceFixture::start().await;
+    ring.plan_move(&[3, 1, 2]).await;
     ring.begin().await;
-    ring.until_done(3).await;
-    ring.hold(0, &[Step::Clean]);
+    ring.wait_until_done(3).await;
+    ring.hold(0, &[MoveStep::Clean]);
     ring.finish().await;
-    assert_eq!((ring.rows(0), ring.report(0).await.strays), (KEYS, KEYS as u64), "held");
-    ring.cluster.crash(ring.at[0]);
-    ring.cluster.boot(ring.at[0]).await;
+    assert_eq!((ring.rows(0), ring.report(0).await.orphans), (KEYS, KEYS as u64), "held");
+    ring.cluster.crash(ring.nodes[0]);
+    ring.cluster.boot(ring.nodes[0]).await;
     ring.assert_settled().await;
 }
 
-/// A cancelled move leaves nothing at the target, and the copy of a dead session counts for nothing; but what still lies
-/// there when the move begins again is not sent again.
+/// A cancelled move leaves nothing on the target, and a copy from a cancelled session does not
+/// count. Rows that are still on the target when the move restarts are not sent again.
 #[tokio::test(start_paused = true)]
-async fn a_cancelled_move_begins_again() {
-    let mut ring = Ring::start().await;
-    ring.hold(3, &[Step::Clean]);
-    ring.want(&[3, 1, 2]).await;
+async fn cancelled_move_can_be_restarted_and_reuses_copied_rows() {
+    let mut ring = RebalanceFixture::start().await;
+    ring.hold(3, &[MoveStep::Clean]);
+    ring.plan_move(&[3, 1, 2]).await;
     ring.begin().await;
-    ring.until_done(3).await;
-    ring.change(Command::Cancel).await;
-    assert_eq!((ring.rows(3), ring.report(3).await.strays), (KEYS, KEYS as u64));
-    ring.hold(3, &[Step::Clean, Step::Copy]);
-    ring.want(&[3, 1, 2]).await;
+    ring.wait_until_done(3).await;
+    ring.change(MembershipCommand::Cancel).await;
+    assert_eq!((ring.rows(3), ring.report(3).await.orphans), (KEYS, KEYS as u64));
+    ring.hold(3, &[MoveStep::Clean, MoveStep::Copy]);
+    ring.plan_move(&[3, 1, 2]).await;
     ring.begin().await;
     assert!(!ring.is_done(3).await, "that copy was made in another session");
-    ring.hold(3, &[Step::Clean]);
-    assert_eq!(ring.until_done(3).await.keys.0, 0, "all of it was there");
-    ring.change(Command::Cancel).await;
+    ring.hold(3, &[MoveStep::Clean]);
+    assert_eq!(ring.wait_until_done(3).await.keys.0, 0, "all of it was there");
+    ring.change(MembershipCommand::Cancel).await;
     ring.hold(3, &[]);
     ring.assert_settled().await;
 }
 
-/// In the place of a dead leaver all other old owners are copied from: each has something that no other has.
+/// Each of the remaining old owners has data that no other has.
 #[tokio::test(start_paused = true)]
-async fn all_others_stand_for_a_dead_leaver() {
-    let mut ring = Ring::start().await;
-    for (place, counter) in [(1, 1), (2, 2)] {
-        ring.cluster.crash(ring.at[place]);
-        ring.plant(place, KEY, &alone(counter));
-        ring.cluster.boot(ring.at[place]).await;
+async fn replacement_of_a_dead_owner_copies_from_all_other_owners() {
+    let mut ring = RebalanceFixture::start().await;
+    for (position, counter) in [(1, 1), (2, 2)] {
+        ring.cluster.crash(ring.nodes[position]);
+        ring.plant(position, KEY, &unique_state(counter));
+        ring.cluster.boot(ring.nodes[position]).await;
     }
-    ring.cluster.crash(ring.at[0]);
+    ring.cluster.crash(ring.nodes[0]);
     ring.cluster.settle().await;
-    let dead = ring.at[0];
-    ring.want_with(Wish::RemoveDead { node: dead }, &[3, 1, 2]).await;
-    ring.cluster.crash(ring.at[2]);
+    let dead = ring.nodes[0];
+    ring.plan_move_with(TopologyChange::RemoveDead { node: dead }, &[3, 1, 2]).await;
+    ring.cluster.crash(ring.nodes[2]);
     ring.begin().await;
     tokio::time::sleep(Duration::from_secs(20)).await;
-    let waiting = ring.says(3).await.expect("it takes part");
-    assert_eq!((waiting.done, waiting.waits_for), (false, Some(ring.at[2].0)), "it needs both");
-    ring.cluster.boot(ring.at[2]).await;
-    ring.until_done(3).await;
-    let copied = ring.cluster.state(ring.at[3], KEY).expect("copied");
-    for place in [1, 2] {
-        let state = ring.cluster.state(ring.at[place], KEY).expect("planted");
-        assert!(copied.covers(&state), "what {} had", ring.at[place]);
+    let waiting = ring.move_report(3).await.expect("the node is part of the move");
+    assert_eq!((waiting.done, waiting.waits_for), (false, Some(ring.nodes[2].0)), "it needs both");
+    ring.cluster.boot(ring.nodes[2]).await;
+    ring.wait_until_done(3).await;
+    let copied = ring.cluster.state(ring.nodes[3], KEY).expect("copied");
+    for position in [1, 2] {
+        let state = ring.cluster.state(ring.nodes[position], KEY).expect("planted");
+        assert!(copied.covers(&state), "what {} had", ring.nodes[position]);
     }
 }
 
-/// A leaver that is declared dead in the middle is waited for no longer.
 #[tokio::test(start_paused = true)]
-async fn a_leaver_dies_in_the_middle() {
-    let mut ring = Ring::start().await;
-    ring.hold(3, &[Step::Page]);
-    ring.want(&[3, 1, 2]).await;
+async fn move_stops_waiting_for_a_source_that_is_declared_dead() {
+    let mut ring = RebalanceFixture::start().await;
+    ring.hold(3, &[MoveStep::Page]);
+    ring.plan_move(&[3, 1, 2]).await;
     ring.begin().await;
-    ring.cluster.crash(ring.at[0]);
+    ring.cluster.crash(ring.nodes[0]);
     ring.hold(3, &[]);
     ring.cluster.settle().await;
-    assert_eq!(ring.says(3).await.expect("it takes part").waits_for, Some(ring.at[0].0));
-    let wish = Wish::RemoveDead { node: ring.at[0] };
-    let Plan { moves, .. } = Plan::of(&ring.cluster.view, &wish).expect("it fits");
+    assert_eq!(
+        ring.move_report(3).await.expect("the node is part of the move").waits_for,
+        Some(ring.nodes[0].0)
+    );
+    let topology_change = TopologyChange::RemoveDead { node: ring.nodes[0] };
+    let RebalancePlan { moves, .. } =
+        RebalancePlan::new(&ring.cluster.view, &topology_change).expect("the ring change is valid");
     let base = ring.cluster.view.epoch();
-    ring.change(Command::Change { base, wish, moves }).await;
-    let copied = ring.until_done(3).await;
+    ring.change(MembershipCommand::Change { base, change: topology_change, moves }).await;
+    let copied = ring.wait_until_done(3).await;
     assert_eq!((copied.keys.0, copied.waits_for), (KEYS as u64, None), "one is enough");
 }
 
-/// A record that is damaged at the source holds the move up until it is mended there.
 #[tokio::test(start_paused = true)]
-async fn a_damaged_record_at_the_source_is_waited_for() {
+async fn move_waits_until_a_corrupt_source_record_is_repaired() {
     for noticed in [false, true] {
-        let mut ring = Ring::start().await;
-        assert!(ring.cluster.store(ring.at[0]).damage(Space::Data, &ring.cluster.row(KEY)));
+        let mut ring = RebalanceFixture::start().await;
+        assert!(ring.cluster.store(ring.nodes[0]).damage(Keyspace::Data, &ring.cluster.row(KEY)));
         if noticed {
-            let _ = ring.cluster.get(ring.at[0], KEY, &r(1)).await;
+            let _ = ring.cluster.get(ring.nodes[0], KEY, &r(1)).await;
         }
-        for place in [1, 2] {
-            ring.cluster.network.cut(ring.at[0], ring.at[place]);
+        for position in [1, 2] {
+            ring.cluster.network.cut(ring.nodes[0], ring.nodes[position]);
         }
-        ring.want(&[3, 1, 2]).await;
-        ring.change_at(ring.at[3], Command::Begin { partitions: vec![ring.partition] }).await;
+        ring.plan_move(&[3, 1, 2]).await;
+        ring.change_at(
+            ring.nodes[3],
+            MembershipCommand::Begin { partitions: vec![ring.partition] },
+        )
+        .await;
         tokio::time::sleep(Duration::from_secs(20)).await;
-        let waiting = ring.says(3).await.expect("it takes part");
-        assert_eq!((waiting.done, waiting.waits_for), (false, Some(ring.at[0].0)), "{noticed}");
+        let waiting = ring.move_report(3).await.expect("the node is part of the move");
+        assert_eq!((waiting.done, waiting.waits_for), (false, Some(ring.nodes[0].0)), "{noticed}");
         ring.cluster.heal();
         tokio::time::sleep(Duration::from_secs(150)).await;
-        ring.until_done(3).await;
+        ring.wait_until_done(3).await;
         let states: Vec<_> =
-            [0, 1, 3].map(|place| ring.cluster.state(ring.at[place], KEY)).to_vec();
+            [0, 1, 3].map(|position| ring.cluster.state(ring.nodes[position], KEY)).to_vec();
         assert!(states[0].is_some() && states.iter().all(|state| *state == states[0]));
     }
 }
 
-/// A source answers only for a move that its own view has, and only who takes its seat.
+/// A source serves only a move that is in its own view, and only to the node that takes over its
+/// replica slot.
 #[tokio::test(start_paused = true)]
-async fn a_source_answers_for_its_own_session_only() {
-    let mut ring = Ring::start().await;
-    ring.hold(3, &[Step::Copy]);
-    ring.want(&[3, 1, 2]).await;
+async fn source_serves_only_the_current_move_and_its_successor() {
+    let mut ring = RebalanceFixture::start().await;
+    ring.hold(3, &[MoveStep::Copy]);
+    ring.plan_move(&[3, 1, 2]).await;
     let next = ring.cluster.view.epoch().0 + 1;
     assert_eq!(ring.page(0, 3, next).await, Err(ErrorCode::StaleView), "not yet");
     ring.begin().await;
     assert_eq!(ring.page(0, 3, next).await, Ok(KEYS));
     assert_eq!(ring.page(0, 3, next - 1).await, Err(ErrorCode::StaleView));
     assert_eq!(ring.page(0, 3, next + 1).await, Err(ErrorCode::StaleView));
-    assert_eq!(ring.page(0, 4, next).await, Err(ErrorCode::Malformed), "it joins nothing");
-    assert_eq!(ring.page(1, 3, next).await, Err(ErrorCode::Malformed), "not its seat");
-    ring.change(Command::Cancel).await;
+    assert_eq!(ring.page(0, 4, next).await, Err(ErrorCode::Malformed), "it is not joining");
+    assert_eq!(
+        ring.page(1, 3, next).await,
+        Err(ErrorCode::Malformed),
+        "it takes over a different slot"
+    );
+    ring.change(MembershipCommand::Cancel).await;
     assert_eq!(ring.page(0, 3, next).await, Err(ErrorCode::StaleView), "over");
 }
 
-/// A page that arrives when its session is over is not joined.
 #[tokio::test(start_paused = true)]
-async fn a_late_page_changes_nothing() {
-    let mut ring = Ring::start().await;
-    ring.hold(3, &[Step::Clean]);
-    ring.want(&[3, 1, 2]).await;
-    ring.cluster.network.slow(ring.at[0], ring.at[3], Duration::from_millis(400));
-    ring.change_at(ring.at[3], Command::Begin { partitions: vec![ring.partition] }).await;
-    tokio::time::sleep(Duration::from_millis(1000)).await; // pages are on their way
+async fn page_that_arrives_after_a_cancelled_move_is_discarded() {
+    let mut ring = RebalanceFixture::start().await;
+    ring.hold(3, &[MoveStep::Clean]);
+    ring.plan_move(&[3, 1, 2]).await;
+    ring.cluster.network.set_delay(ring.nodes[0], ring.nodes[3], Duration::from_millis(400));
+    ring.change_at(ring.nodes[3], MembershipCommand::Begin { partitions: vec![ring.partition] })
+        .await;
+    tokio::time::sleep(Duration::from_millis(1000)).await; // Pages are in flight.
     assert_eq!(ring.rows(3), 0);
-    ring.change_at(ring.at[3], Command::Cancel).await;
+    ring.change_at(ring.nodes[3], MembershipCommand::Cancel).await;
     ring.cluster.settle().await;
     assert_eq!(ring.rows(3), 0);
     ring.hold(3, &[]);
     ring.assert_settled().await;
 }
 
-/// What a former owner alone has is with an owner, fsynced, before it is forgotten.
+/// Data that only a former owner has is fsynced on an owner before it is deleted.
 #[tokio::test(start_paused = true)]
-async fn what_no_owner_has_is_sent_before_it_is_forgotten() {
-    let mut ring = Ring::start().await;
-    ring.cluster.crash(ring.at[3]);
-    ring.plant(3, KEY, &alone(1));
-    for place in 0..3 {
-        ring.cluster.isolate(ring.at[place]);
+async fn orphaned_row_is_sent_to_an_owner_before_it_is_deleted() {
+    let mut ring = RebalanceFixture::start().await;
+    ring.cluster.crash(ring.nodes[3]);
+    ring.plant(3, KEY, &unique_state(1));
+    for position in 0..3 {
+        ring.cluster.isolate(ring.nodes[position]);
     }
-    ring.cluster.boot(ring.at[3]).await;
+    ring.cluster.boot(ring.nodes[3]).await;
     tokio::time::sleep(Duration::from_secs(20)).await;
-    assert_eq!((ring.rows(3), ring.report(3).await.strays), (1, 1), "nobody has it");
+    assert_eq!((ring.rows(3), ring.report(3).await.orphans), (1, 1), "no owner has it");
     ring.cluster.heal();
     tokio::time::sleep(Duration::from_secs(10)).await;
-    assert_eq!((ring.rows(3), ring.report(3).await.strays), (0, 0));
-    let owners: Vec<NodeId> = ring.at[..3].to_vec();
+    assert_eq!((ring.rows(3), ring.report(3).await.orphans), (0, 0));
+    let owners: Vec<NodeId> = ring.nodes[..3].to_vec();
     ring.cluster.crash_all(&owners);
-    let has = |place: &usize| {
-        let state = ring.cluster.state(ring.at[*place], KEY).expect("written before");
-        state.covers(&alone(1))
+    let has = |position: &usize| {
+        let state = ring.cluster.state(ring.nodes[*position], KEY).expect("written before");
+        state.covers(&unique_state(1))
     };
-    assert!((0..3).any(|place| has(&place)), "fsynced at an owner");
+    assert!((0..3).any(|position| has(&position)), "fsynced at an owner");
 }
 
-/// Between the question and the answer a row changes, and another becomes ours again: both stay.
+/// While the cleanup waits for an owner's reply, the row changes or the node becomes an owner
+/// again. In both cases the row is retained.
 #[tokio::test(start_paused = true)]
-async fn what_changes_meanwhile_is_not_forgotten() {
-    for ours_again in [false, true] {
-        let mut ring = Ring::start().await;
-        ring.cluster.crash(ring.at[3]);
-        let same = ring.cluster.state(ring.at[0], KEY).expect("written");
+async fn cleanup_keeps_a_row_that_changed_or_is_owned_again() {
+    for is_owned_again in [false, true] {
+        let mut ring = RebalanceFixture::start().await;
+        ring.cluster.crash(ring.nodes[3]);
+        let same = ring.cluster.state(ring.nodes[0], KEY).expect("written");
         ring.plant(3, KEY, &same);
-        for place in 0..3 {
-            ring.cluster.network.slow(ring.at[place], ring.at[3], Duration::from_secs(1));
+        for position in 0..3 {
+            ring.cluster.network.set_delay(
+                ring.nodes[position],
+                ring.nodes[3],
+                Duration::from_secs(1),
+            );
         }
-        ring.cluster.boot(ring.at[3]).await;
-        ring.hold(3, &[Step::Copy]);
-        tokio::time::sleep(Duration::from_millis(500)).await; // the answer is on its way
-        if ours_again {
-            ring.change_at(ring.at[3], joins(&ring, 3)).await;
-            let begin = Command::Begin { partitions: vec![ring.partition] };
-            ring.change_at(ring.at[3], begin).await;
+        ring.cluster.boot(ring.nodes[3]).await;
+        ring.hold(3, &[MoveStep::Copy]);
+        tokio::time::sleep(Duration::from_millis(500)).await; // The reply is in flight.
+        if is_owned_again {
+            ring.change_at(ring.nodes[3], takeover_command(&ring, 3)).await;
+            let begin = MembershipCommand::Begin { partitions: vec![ring.partition] };
+            ring.change_at(ring.nodes[3], begin).await;
         } else {
             let row = ring.cluster.row(KEY);
-            let value = Some(Record::encode(&row, None, &alone(1).encode()));
-            let said = Summary::of(&alone(1)).write(&row);
-            let writes = vec![Write { space: Space::Data, row, value }, said];
-            let node = ring.cluster.node(ring.at[3]);
-            drop(node.disk().write(writes, atoll_wire::Ack::Durable));
-            ring.hold(3, &[Step::Copy, Step::Clean]);
+            let value = Some(StoredRecord::encode(&row, None, &unique_state(1).encode()));
+            let summary = RecordSummary::from_state(&unique_state(1)).write(&row);
+            let writes = vec![RowWrite { space: Keyspace::Data, row, value }, summary];
+            let node = ring.cluster.node(ring.nodes[3]);
+            drop(node.disk().write(writes, atoll_wire::AckLevel::Durable));
+            ring.hold(3, &[MoveStep::Copy, MoveStep::Clean]);
         }
         tokio::time::sleep(Duration::from_millis(1500)).await;
-        assert_eq!(ring.rows(3), 1, "ours again: {ours_again}");
+        assert_eq!(ring.rows(3), 1, "owned again: {is_owned_again}");
     }
 }
 
-/// The change by which a node takes the first owner's seat.
-fn joins(ring: &Ring, place: usize) -> Command {
-    let target = vec![ring.at[place], ring.at[1], ring.at[2]];
+/// Returns the change by which a node takes over the first owner's replica slot.
+fn takeover_command(ring: &RebalanceFixture, position: usize) -> MembershipCommand {
+    let target = vec![ring.nodes[position], ring.nodes[1], ring.nodes[2]];
     let moves = BTreeMap::from([(ring.partition, target)]);
-    Command::Change { base: ring.cluster.view.epoch(), wish: Wish::Rebalance, moves }
+    MembershipCommand::Change {
+        base: ring.cluster.view.epoch(),
+        change: TopologyChange::Rebalance,
+        moves,
+    }
 }
 
-/// A target whose disk is slow says that it is done when the last row is fsynced, not when it is written.
+/// The target has a slow disk.
 #[tokio::test(start_paused = true)]
-async fn done_means_fsynced() {
-    let mut ring = Ring::start().await;
-    ring.cluster.crash(ring.at[3]);
-    ring.cluster.boot_slow(ring.at[3], Duration::from_millis(1500)).await;
+async fn target_reports_done_only_after_the_last_row_is_fsynced() {
+    let mut ring = RebalanceFixture::start().await;
+    ring.cluster.crash(ring.nodes[3]);
+    ring.cluster.boot_slow(ring.nodes[3], Duration::from_millis(1500)).await;
     ring.cluster.settle().await;
-    ring.want(&[3, 1, 2]).await;
+    ring.plan_move(&[3, 1, 2]).await;
     ring.begin().await;
-    ring.until_done(3).await;
-    ring.cluster.crash(ring.at[3]);
+    ring.wait_until_done(3).await;
+    ring.cluster.crash(ring.nodes[3]);
     assert_eq!(ring.rows(3), KEYS);
 }
 
-/// A record that is damaged at the source and missing at the target is in neither tree. It is waited for all the same.
+/// A record that is corrupt on the source and missing on the target is in neither tree.
 #[tokio::test(start_paused = true)]
-async fn a_damaged_record_that_no_tree_knows_is_waited_for() {
-    let mut ring = Ring::start().await;
-    ring.hold(3, &[Step::Clean]);
-    ring.want(&[3, 1, 2]).await;
+async fn move_waits_for_a_corrupt_record_that_is_in_neither_tree() {
+    let mut ring = RebalanceFixture::start().await;
+    ring.hold(3, &[MoveStep::Clean]);
+    ring.plan_move(&[3, 1, 2]).await;
     ring.begin().await;
-    ring.until_done(3).await;
-    ring.change(Command::Cancel).await;
-    ring.cluster.crash(ring.at[3]);
+    ring.wait_until_done(3).await;
+    ring.change(MembershipCommand::Cancel).await;
+    ring.cluster.crash(ring.nodes[3]);
     let row = ring.cluster.row(KEY);
-    let gone = |space| Write { space, row: row.clone(), value: None };
-    let store = ring.cluster.store(ring.at[3]);
+    let gone = |space| RowWrite { space, row: row.clone(), value: None };
+    let store = ring.cluster.store(ring.nodes[3]);
     store
-        .apply(&[gone(Space::Data), gone(Space::Digests)])
+        .apply(&[gone(Keyspace::Data), gone(Keyspace::Digests)])
         .and_then(|()| store.sync())
-        .expect("memory");
-    ring.boot_held(3, &[Step::Clean]).await;
-    assert!(ring.cluster.store(ring.at[0]).damage(Space::Data, &row));
-    for place in [1, 2] {
-        ring.cluster.network.cut(ring.at[0], ring.at[place]); // so that nobody mends it
+        .expect("the in-memory store does not fail");
+    ring.boot_held(3, &[MoveStep::Clean]).await;
+    assert!(ring.cluster.store(ring.nodes[0]).damage(Keyspace::Data, &row));
+    for position in [1, 2] {
+        ring.cluster.network.cut(ring.nodes[0], ring.nodes[position]); // Prevent its repair.
     }
-    let _ = ring.cluster.get(ring.at[0], KEY, &r(1)).await;
-    ring.want(&[3, 1, 2]).await;
-    ring.change_at(ring.at[3], Command::Begin { partitions: vec![ring.partition] }).await;
+    let _ = ring.cluster.get(ring.nodes[0], KEY, &r(1)).await;
+    ring.plan_move(&[3, 1, 2]).await;
+    ring.change_at(ring.nodes[3], MembershipCommand::Begin { partitions: vec![ring.partition] })
+        .await;
     tokio::time::sleep(Duration::from_secs(20)).await;
-    let waiting = ring.says(3).await.expect("it takes part");
-    assert_eq!((waiting.done, waiting.waits_for), (false, Some(ring.at[0].0)));
+    let waiting = ring.move_report(3).await.expect("the node is part of the move");
+    assert_eq!((waiting.done, waiting.waits_for), (false, Some(ring.nodes[0].0)));
     ring.cluster.heal();
     tokio::time::sleep(Duration::from_secs(150)).await;
-    ring.until_done(3).await;
-    assert!(ring.cluster.state(ring.at[3], KEY).is_some(), "copied when it was mended");
+    ring.wait_until_done(3).await;
+    assert!(ring.cluster.state(ring.nodes[3], KEY).is_some(), "copied after it was repaired");
 }

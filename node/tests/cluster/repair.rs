@@ -1,20 +1,20 @@
-//! Owners that missed something get it: by a hint, by a read, or after their record was damaged.
+//! Owners catch up through hinted handoff, read repair, and the repair of corrupt records.
 
 use std::time::Duration;
 
 use atoll_node::{
-    MENDS_MAX,
-    storage::{Space, Store as _, Write, record::Record, rows},
+    READ_REPAIRS_MAX,
+    storage::{Keyspace, RowWrite, Store as _, record::StoredRecord, rows},
 };
 use atoll_ring::NodeId;
-use atoll_wire::{ErrorCode, Outcome};
+use atoll_wire::{ErrorCode, ReplicaOutcome};
 
-use crate::cluster::{Cluster, DEFAULT, With, blind, r, texts, values, w};
+use crate::cluster::{DEFAULT, RequestOptions, TestCluster, blind, r, texts, values, w};
 
-/// A write missed while down arrives by a hint, without anybody reading.
+/// No read is needed.
 #[tokio::test(start_paused = true)]
 async fn hinted_handoff_delivers_a_missed_write() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
     cluster.crash(owners[2]);
     cluster.settle().await;
@@ -25,14 +25,14 @@ async fn hinted_handoff_delivers_a_missed_write() {
     cluster.boot(owners[2]).await;
     cluster.settle().await;
     assert_eq!(cluster.status(owners[0]).await.hints, 0, "delivered and removed");
-    let found = cluster.get(owners[2], "k", &r(1)).await.expect("its own copy");
+    let found = cluster.get(owners[2], "k", &r(1)).await.expect("the local replica replies");
     assert_eq!(values(&found), ["v"]);
 }
 
-/// Hints of a key are one state: many missed writes need one row, and a crash of the keeper does not lose them.
+/// All hints for a key are merged into one row, which survives a crash of the node that stores it.
 #[tokio::test(start_paused = true)]
-async fn hints_survive_their_keeper() {
-    let mut cluster = Cluster::start(5).await;
+async fn hints_survive_a_crash_of_the_node_that_stores_them() {
+    let mut cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
     cluster.crash(owners[2]);
     cluster.settle().await;
@@ -48,14 +48,14 @@ async fn hints_survive_their_keeper() {
     assert_eq!(cluster.status(owners[0]).await.hints, 1);
     cluster.boot(owners[2]).await;
     cluster.settle().await;
-    let found = cluster.get(owners[2], "k", &r(1)).await.expect("its own copy");
+    let found = cluster.get(owners[2], "k", &r(1)).await.expect("the local replica replies");
     assert_eq!(values(&found), ["9"]);
 }
 
-/// A second missed write joins the hint of the first and does not take its place.
+/// A second missed write is merged into the existing hint instead of replacing it.
 #[tokio::test(start_paused = true)]
 async fn a_hint_keeps_concurrent_writes() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
     cluster.crash(owners[2]);
     cluster.settle().await;
@@ -64,40 +64,42 @@ async fn a_hint_keeps_concurrent_writes() {
     }
     cluster.boot(owners[2]).await;
     cluster.settle().await;
-    let found = cluster.get(owners[2], "k", &r(1)).await.expect("its own copy");
+    let found = cluster.get(owners[2], "k", &r(1)).await.expect("the local replica replies");
     assert_eq!(values(&found), ["a", "b", "c"]);
 }
 
-/// While a hint is on its way another write is missed. The confirmation is for the first only: the hint stays.
+/// Another write is missed while a hint is in flight. The acknowledgement covers only the first
+/// write, so the hint is retained.
 #[tokio::test(start_paused = true)]
-async fn a_hint_that_grew_while_it_was_delivered_is_kept() {
-    let mut cluster = Cluster::start(3).await;
+async fn hint_that_grows_during_its_delivery_is_retained() {
+    let mut cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
     cluster.crash(owners[2]);
     cluster.settle().await;
     let first = cluster.put(owners[0], "k", "a", &blind(), &w(2)).await.expect("two are up");
-    cluster.network.slow(owners[2], owners[0], Duration::from_millis(300)); // its confirmations
+    // Delay its acknowledgements.
+    cluster.network.set_delay(owners[2], owners[0], Duration::from_millis(300));
     cluster.boot(owners[2]).await;
     while cluster.on_disk(owners[2], "k").is_none() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     cluster.network.cut(owners[0], owners[2]); // unnoticed
-    let short = With { timeout_ms: 100, ..w(2) };
+    let short = RequestOptions { timeout_ms: 100, ..w(2) };
     cluster.put(owners[0], "k", "b", &first.context, &short).await.expect("two are up");
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert_eq!(cluster.status(owners[0]).await.hints, 1);
-    cluster.network.mend(owners[0], owners[2]);
+    cluster.network.heal(owners[0], owners[2]);
     cluster.settle().await;
-    cluster.settle().await; // what was sent into the cut is given up after 4 s
+    cluster.settle().await; // Requests sent over the cut link time out after 4 s.
     assert_eq!(cluster.status(owners[0]).await.hints, 0);
-    let found = cluster.get(owners[2], "k", &r(1)).await.expect("its own copy");
+    let found = cluster.get(owners[2], "k", &r(1)).await.expect("the local replica replies");
     assert_eq!(values(&found), ["b"]);
 }
 
-/// An owner that does not answer at all gets its hint when the request's time is over.
+/// The hint is stored when the request times out.
 #[tokio::test(start_paused = true)]
-async fn a_silent_owner_gets_a_hint() {
-    let cluster = Cluster::start(5).await;
+async fn unresponsive_owner_gets_a_hint() {
+    let cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
     cluster.isolate(owners[2]); // not noticed yet
     cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect("two are enough");
@@ -109,15 +111,14 @@ async fn a_silent_owner_gets_a_hint() {
     assert!(cluster.on_disk(owners[2], "k").is_some());
 }
 
-/// A read that meets an owner with less brings it up to date.
 #[tokio::test(start_paused = true)]
 async fn read_repair_updates_owners_that_were_behind() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
     cluster.crash(owners[2]);
     cluster.settle().await;
     cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect("two are up");
-    cluster.crash(owners[0]); // and its hint stays with it
+    cluster.crash(owners[0]); // Its hint is now unavailable.
     cluster.boot(owners[2]).await;
     cluster.settle().await;
 
@@ -125,40 +126,42 @@ async fn read_repair_updates_owners_that_were_behind() {
     assert_eq!(values(&found), ["v"]);
     assert_eq!(found.receipt.repaired, [owners[2].0]);
     cluster.settle().await;
-    let alone = cluster.get(owners[2], "k", &r(1)).await.expect("its own copy");
+    let alone = cluster.get(owners[2], "k", &r(1)).await.expect("the local replica replies");
     assert_eq!(values(&alone), ["v"]);
 }
 
-/// Each owner has something the others lack. After one read all have all, well before any hint.
+/// Each owner has a value that the others lack. After one read they all converge, well before any
+/// hint is delivered.
 #[tokio::test(start_paused = true)]
 async fn read_repair_sends_the_merged_state_to_all_owners() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
     owners.iter().for_each(|owner| cluster.isolate(*owner)); // unnoticed
     for (owner, value) in owners.iter().zip(["a", "b", "c"]) {
-        cluster.put(*owner, "k", value, &blind(), &w(1)).await.expect("its own disk");
+        cluster.put(*owner, "k", value, &blind(), &w(1)).await.expect("the local write succeeds");
     }
     owners.iter().for_each(|owner| cluster.rejoin(*owner));
-    let found = cluster.get(owners[1], "k", &r(3)).await.expect("up");
+    let found = cluster.get(owners[1], "k", &r(3)).await.expect("the owners are up");
     assert_eq!(values(&found), ["a", "b", "c"]);
     assert_eq!(found.receipt.repaired.len(), 3);
     tokio::time::sleep(Duration::from_millis(50)).await;
     for owner in owners {
-        let alone = cluster.get(owner, "k", &r(1)).await.expect("its own copy");
+        let alone = cluster.get(owner, "k", &r(1)).await.expect("the local replica replies");
         assert_eq!(values(&alone), ["a", "b", "c"], "{owner}");
     }
 }
 
-/// An answer that comes after the reader has his reply is too late for him and not for the repair.
+/// The reply arrives too late for the client's result, but is still used for repair.
 #[tokio::test(start_paused = true)]
 async fn a_late_answer_triggers_read_repair() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
     cluster.isolate(owners[1]); // unnoticed
-    cluster.put(owners[1], "k", "v", &blind(), &w(1)).await.expect("its own disk");
+    cluster.put(owners[1], "k", "v", &blind(), &w(1)).await.expect("the local write succeeds");
     cluster.rejoin(owners[1]);
-    cluster.network.slow(owners[1], owners[0], Duration::from_millis(400));
-    let found = cluster.get(owners[0], "k", &r(2)).await.expect("the third is asked instead");
+    cluster.network.set_delay(owners[1], owners[0], Duration::from_millis(400));
+    let found =
+        cluster.get(owners[0], "k", &r(2)).await.expect("the third owner is queried instead");
     assert!(values(&found).is_empty());
     tokio::time::sleep(Duration::from_millis(500)).await;
     for owner in owners {
@@ -166,26 +169,27 @@ async fn a_late_answer_triggers_read_repair() {
     }
 }
 
-/// Repairs have a bound: past it a read repairs nothing and says so, and when there is room again the next one does.
+/// Above the limit, a read repairs nothing and its receipt shows this. Once capacity is available,
+/// the next read repairs the key.
 #[tokio::test(start_paused = true)]
-async fn repairs_are_bounded() {
-    let mut cluster = Cluster::start(3).await;
+async fn concurrent_read_repairs_are_limited() {
+    let mut cluster = TestCluster::start(3).await;
     let slow = NodeId(3);
     cluster.crash(slow);
     cluster.boot_slow(slow, Duration::from_secs(3)).await;
     cluster.settle().await;
     cluster.isolate(slow); // unnoticed
     let key = |number: usize| format!("k{number}");
-    for number in 0..=MENDS_MAX {
+    for number in 0..=READ_REPAIRS_MAX {
         cluster.put(NodeId(2), &key(number), "v", &blind(), &w(2)).await.expect("two are up");
     }
-    cluster.crash(NodeId(2)); // and its hints stay with it
+    cluster.crash(NodeId(2)); // Its hints are now unavailable.
     cluster.rejoin(slow);
-    for number in 0..MENDS_MAX {
+    for number in 0..READ_REPAIRS_MAX {
         let found = cluster.get(NodeId(1), &key(number), &r(2)).await.expect("two are up");
         assert_eq!(found.receipt.repaired, [slow.0], "{number}");
     }
-    let last = key(MENDS_MAX);
+    let last = key(READ_REPAIRS_MAX);
     let found = cluster.get(NodeId(1), &last, &r(2)).await.expect("two are up");
     assert_eq!(values(&found), ["v"]);
     assert!(found.receipt.repaired.is_empty());
@@ -197,125 +201,135 @@ async fn repairs_are_bounded() {
     assert!(cluster.on_disk(slow, &last).is_some());
 }
 
-/// A damaged record gives no answer; the others do, and then mend it. A minute later it counts again.
+/// The other owners serve the read and repair the record. A minute later it counts again.
 #[tokio::test(start_paused = true)]
-async fn a_damaged_record_is_no_answer_and_is_repaired() {
-    let cluster = Cluster::start(5).await;
+async fn corrupt_record_does_not_count_for_reads_until_repaired() {
+    let cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
-    cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("up");
-    assert!(cluster.store(owners[1]).damage(Space::Data, &cluster.row("k")));
+    cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("the owners are up");
+    assert!(cluster.store(owners[1]).damage(Keyspace::Data, &cluster.row("k")));
 
     let found = cluster.get(owners[1], "k", &r(2)).await.expect("the other two");
     assert_eq!(values(&found), ["v"]);
     let damaged = found.receipt.replicas.iter().find(|replica| replica.node == owners[1].0);
-    assert_eq!(damaged.map(|replica| replica.outcome), Some(Outcome::Corrupt));
+    assert_eq!(damaged.map(|replica| replica.outcome), Some(ReplicaOutcome::Corrupt));
     assert!(cluster.status(owners[1]).await.corrupt_records > 0, "it is counted");
     tokio::time::sleep(Duration::from_secs(62)).await;
-    let alone = cluster.get(owners[1], "k", &r(1)).await.expect("mended");
+    let alone = cluster.get(owners[1], "k", &r(1)).await.expect("repaired");
     assert_eq!(values(&alone), ["v"]);
-    let mended = alone.receipt.replicas.iter().find(|replica| replica.node == owners[1].0);
-    assert_eq!(mended.map(|replica| replica.outcome), Some(Outcome::Current));
+    let repaired = alone.receipt.replicas.iter().find(|replica| replica.node == owners[1].0);
+    assert_eq!(repaired.map(|replica| replica.outcome), Some(ReplicaOutcome::Current));
 }
 
-/// A read of fewer than all owners may miss what only the one left out and the damaged one had: it mends nothing, and
-/// R + W > N goes on to hold.
+/// A read of a subset of the owners may miss a write that only the excluded owner and the corrupt
+/// one had. It therefore repairs nothing, and the R + W > N guarantee still holds.
 #[tokio::test(start_paused = true)]
-async fn a_narrow_read_does_not_mend_damage() {
-    let cluster = Cluster::start(5).await;
+async fn read_of_a_subset_of_owners_does_not_repair_corruption() {
+    let cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
-    let first = cluster.put(owners[0], "k", "old", &blind(), &w(3)).await.expect("up");
+    let first =
+        cluster.put(owners[0], "k", "old", &blind(), &w(3)).await.expect("the owners are up");
     cluster.network.cut(owners[0], owners[1]);
-    cluster.put(owners[0], "k", "new", &first.context, &w(2)).await.expect("n0 and n2");
-    cluster.network.mend(owners[0], owners[1]); // the second owner has missed it, and no hint is written yet
-    assert!(cluster.store(owners[0]).damage(Space::Data, &cluster.row("k")));
+    cluster
+        .put(owners[0], "k", "new", &first.context, &w(2))
+        .await
+        .expect("the first and third owners are up");
+    // The second owner has missed the write, and no hint is stored yet.
+    cluster.network.heal(owners[0], owners[1]);
+    assert!(cluster.store(owners[0]).damage(Keyspace::Data, &cluster.row("k")));
 
-    let narrow = With { n: Some(2), r: Some(1), ..DEFAULT };
+    let narrow = RequestOptions { n: Some(2), r: Some(1), ..DEFAULT };
     let found = cluster.get(owners[0], "k", &narrow).await.expect("one answer");
-    assert_eq!(values(&found), ["old"], "r=1 promises no more");
-    tokio::time::sleep(Duration::from_millis(50)).await; // a mend would be done by now
-    let found = cluster.get(owners[0], "k", &r(2)).await.expect("two undamaged owners");
+    assert_eq!(values(&found), ["old"], "r=1 guarantees no more");
+    tokio::time::sleep(Duration::from_millis(50)).await; // A repair would have finished by now.
+    let found = cluster.get(owners[0], "k", &r(2)).await.expect("two owners are intact");
     assert_eq!(values(&found), ["new"]);
 }
 
-/// To another coordinator, too, a damaged record is no answer, and least of all "not found".
+/// A corrupt record does not count for a remote coordinator either, and never reads as "not found".
 #[tokio::test(start_paused = true)]
-async fn damage_is_never_taken_for_absence() {
-    let cluster = Cluster::start(3).await;
+async fn corrupt_record_is_never_reported_as_missing() {
+    let cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
     cluster.isolate(owners[2]); // unnoticed
     cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect("two are up");
-    assert!(cluster.store(owners[1]).damage(Space::Data, &cluster.row("k")));
-    cluster.network.mend(owners[1], owners[2]);
-    cluster.network.mend(owners[2], owners[1]);
+    assert!(cluster.store(owners[1]).damage(Keyspace::Data, &cluster.row("k")));
+    cluster.network.heal(owners[1], owners[2]);
+    cluster.network.heal(owners[2], owners[1]);
     let failure = cluster.get(owners[2], "k", &r(2)).await.expect_err("one undamaged answer");
-    assert_eq!(failure.got, 1);
+    assert_eq!(failure.received, 1);
     let receipt = failure.receipt.expect("a receipt");
     let damaged = receipt.replicas.iter().find(|replica| replica.node == owners[1].0);
-    assert_eq!(damaged.map(|replica| replica.outcome), Some(Outcome::Corrupt));
+    assert_eq!(damaged.map(|replica| replica.outcome), Some(ReplicaOutcome::Corrupt));
 }
 
-/// As long as one owner is silent a damaged record stays in doubt: the silent one may alone have what was in it. What the
-/// others have is there at once.
+/// The unresponsive owner may have the only other copy of the record's contents. Data from the
+/// reachable owners is restored immediately.
 #[tokio::test(start_paused = true)]
-async fn damage_is_not_mended_while_an_owner_is_silent() {
-    let cluster = Cluster::start(3).await;
+async fn corrupt_key_stays_unverified_while_an_owner_is_unresponsive() {
+    let cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
-    cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("up");
-    assert!(cluster.store(owners[0]).damage(Space::Data, &cluster.row("k")));
+    cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("the owners are up");
+    assert!(cluster.store(owners[0]).damage(Keyspace::Data, &cluster.row("k")));
     cluster.isolate(owners[2]); // unnoticed
     cluster.get(owners[0], "k", &r(1)).await.expect("the second owner");
     tokio::time::sleep(Duration::from_secs(300)).await;
     assert_eq!(texts(&cluster.state(owners[0], "k").expect("fetched")), ["v"]);
-    assert_eq!(cluster.status(owners[0]).await.keys_in_doubt, 1);
-    cluster.get(owners[0], "k", &r(2)).await.expect_err("one owner is silent, one in doubt");
+    assert_eq!(cluster.status(owners[0]).await.unverified_keys, 1);
+    cluster
+        .get(owners[0], "k", &r(2))
+        .await
+        .expect_err("one owner is unresponsive and one is unverified");
     cluster.rejoin(owners[2]);
     cluster.settle().await;
-    cluster.get(owners[0], "k", &r(2)).await.expect("two undamaged owners");
+    cluster.get(owners[0], "k", &r(2)).await.expect("two owners are intact");
     tokio::time::sleep(Duration::from_secs(61)).await;
-    assert_eq!(cluster.status(owners[0]).await.keys_in_doubt, 0, "when all have answered");
+    assert_eq!(cluster.status(owners[0]).await.unverified_keys, 0, "when all have answered");
     cluster.get(owners[0], "k", &r(3)).await.expect("it counts again");
 }
 
-/// A delta does not turn a damaged record into a good one: it knows only its own event. The owner takes part in the write,
-/// also as its coordinator, and keeps what it acknowledges; to a read it is no answer until it has been compared.
+/// A delta contains only its own event, so it cannot restore a corrupt record. The owner takes part
+/// in the write, even as coordinator, and stores what it acknowledges. It does not count for reads
+/// until it has been verified.
 #[tokio::test(start_paused = true)]
-async fn a_write_does_not_hide_damage() {
-    let cluster = Cluster::start(5).await;
+async fn write_does_not_mask_a_corrupt_record() {
+    let cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
-    cluster.put(owners[0], "k", "before", &blind(), &w(3)).await.expect("up");
-    assert!(cluster.store(owners[0]).damage(Space::Data, &cluster.row("k")));
+    cluster.put(owners[0], "k", "before", &blind(), &w(3)).await.expect("the owners are up");
+    assert!(cluster.store(owners[0]).damage(Keyspace::Data, &cluster.row("k")));
 
-    let stored = cluster.put(owners[0], "k", "after", &blind(), &w(3)).await.expect("up");
+    let stored =
+        cluster.put(owners[0], "k", "after", &blind(), &w(3)).await.expect("the owners are up");
     assert_eq!(stored.receipt.coordinator, owners[0].0);
-    cluster.put(owners[1], "k", "third", &blind(), &w(3)).await.expect("up");
+    cluster.put(owners[1], "k", "third", &blind(), &w(3)).await.expect("the owners are up");
     let found = cluster.get(owners[0], "k", &r(2)).await.expect("two others");
     assert_eq!(values(&found), ["after", "before", "third"]);
-    let failure = cluster.get(owners[0], "k", &r(3)).await.expect_err("one is in doubt");
+    let failure = cluster.get(owners[0], "k", &r(3)).await.expect_err("one owner is unverified");
     assert_eq!(failure.code, ErrorCode::ReadQuorumNotMet);
     tokio::time::sleep(Duration::from_secs(62)).await;
-    let alone = cluster.get(owners[0], "k", &r(1)).await.expect("mended");
+    let alone = cluster.get(owners[0], "k", &r(1)).await.expect("repaired");
     assert_eq!(values(&alone), ["after", "before", "third"]);
 }
 
-/// Hints that nobody could take, because they are no states, are set aside and do not hold up the others.
+/// They are dropped as corrupt.
 #[tokio::test(start_paused = true)]
-async fn hints_that_are_no_states_hold_up_nobody() {
-    let mut cluster = Cluster::start(3).await;
+async fn undecodable_hints_do_not_block_other_hints() {
+    let mut cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
     cluster.crash(owners[2]);
     cluster.settle().await;
     cluster.put(owners[0], "k", "v", &blind(), &w(2)).await.expect("two are up");
     cluster.settle().await;
     cluster.crash(owners[0]);
-    let poison: Vec<Write> = (0..40u8)
+    let poison: Vec<RowWrite> = (0..40u8)
         .map(|number| {
             let partition_zero = [&[0; 25][..], &[number], b"key"].concat();
             let row = rows::hint(owners[2], &partition_zero);
-            let value = Record::encode(&row, None, b"no state");
-            Write { space: Space::Hints, row, value: Some(value) }
+            let value = StoredRecord::encode(&row, None, b"no state");
+            RowWrite { space: Keyspace::Hints, row, value: Some(value) }
         })
         .collect();
-    cluster.store(owners[0]).apply(&poison).expect("memory");
+    cluster.store(owners[0]).apply(&poison).expect("the in-memory store does not fail");
     cluster.boot(owners[0]).await;
     cluster.boot(owners[2]).await;
     cluster.settle().await;
@@ -324,15 +338,15 @@ async fn hints_that_are_no_states_hold_up_nobody() {
     assert_eq!((status.hints, status.corrupt_records), (0, 40));
 }
 
-/// With everybody up and quiet nothing is repaired and nothing is hinted: the background does no work of its own.
+/// With all nodes up and in sync, there are no repairs and no hints.
 #[tokio::test(start_paused = true)]
 async fn read_repair_does_nothing_when_owners_agree() {
-    let cluster = Cluster::start(5).await;
+    let cluster = TestCluster::start(5).await;
     for number in 0..20 {
         let key = format!("k{number}");
         let via = cluster.not_owner(&key);
-        cluster.put(via, &key, "v", &blind(), &w(3)).await.expect("up");
-        let found = cluster.get(via, &key, &DEFAULT).await.expect("up");
+        cluster.put(via, &key, "v", &blind(), &w(3)).await.expect("the owners are up");
+        let found = cluster.get(via, &key, &DEFAULT).await.expect("the owners are up");
         assert!(found.receipt.repaired.is_empty());
     }
     cluster.settle().await;

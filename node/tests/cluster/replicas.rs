@@ -1,45 +1,49 @@
-//! Buckets with more copies than a partition has owners: the replicas are lowered below their N and raised again, and zones,
-//! weights and members change in between.
+//! Buckets whose N exceeds the number of owners. The replica count is lowered below their N and
+//! raised again, with changes of zones, weights and members in between.
 //!
-//! A leader of the log begins the moves and finishes them, as in a real cluster. Nodes do not compare what they hold, so
-//! whoever has a key got it from a client or with a move.
+//! A log leader starts and finishes the moves, as in a real cluster. Anti-entropy is paused, so a
+//! node can get a key only from a client or from a move.
 
 use std::time::Duration;
 
-use atoll_antientropy::{Actor, Context, Event, State};
+use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent};
 use atoll_node::{
-    storage::{Space, Store as _, Write, record::Record, rows, summary::Summary},
-    testing::faulty_store::Step,
+    storage::{Keyspace, RowWrite, Store as _, record::StoredRecord, rows, summary::RecordSummary},
+    testing::faulty_store::MoveStep,
 };
-use atoll_ring::{Command, NodeId, Plan, Token, Wish};
+use atoll_ring::{MembershipCommand, NodeId, RebalancePlan, Token, TopologyChange};
 use atoll_wire::{
-    BucketChange, BucketId, Change, Reply, Request,
-    bucket::{Creation, Kind, Properties},
+    BucketChange, BucketId, RegistryChange, Reply, Request,
+    bucket::{BucketSpec, Kind, Properties},
 };
 use bytes::Bytes;
 
-use crate::cluster::{Cluster, blind, r, values, w};
+use crate::cluster::{TestCluster, blind, r, values, w};
 
 const LEADER: NodeId = NodeId(1);
 
-/// Keys of each bucket.
+/// The number of keys in each bucket.
 const KEYS: usize = 12;
 
-/// Six nodes whose partitions have five owners, and buckets with 2, 3 and 5 copies. All owners have all keys.
-struct Ring {
-    cluster: Cluster,
-    /// With their copies.
+/// Six nodes with five owners per partition, and buckets with N = 2, 3 and 5. All owners have all
+/// keys.
+struct ReplicaCountFixture {
+    cluster: TestCluster,
+    /// The N and ID of each bucket.
     buckets: Vec<(u8, BucketId)>,
 }
 
-impl Ring {
-    async fn start() -> Ring {
-        let cluster = Cluster::start(6).await;
-        cluster.log.lead(Some(LEADER));
-        let mut ring = Ring { cluster, buckets: Vec::new() };
-        ring.grant(Wish::Replicas { replicas: 5 }).await;
-        let (two, three, five) =
-            (ring.make("two", 2).await, ring.cluster.bucket(), ring.make("five", 5).await);
+impl ReplicaCountFixture {
+    async fn start() -> ReplicaCountFixture {
+        let cluster = TestCluster::start(6).await;
+        cluster.log.set_leader(Some(LEADER));
+        let mut ring = ReplicaCountFixture { cluster, buckets: Vec::new() };
+        ring.apply_change(TopologyChange::Replicas { replicas: 5 }).await;
+        let (two, three, five) = (
+            ring.create_bucket("two", 2).await,
+            ring.cluster.bucket(),
+            ring.create_bucket("five", 5).await,
+        );
         ring.buckets = vec![(2, two), (3, three), (5, five)];
         for (n, bucket) in &ring.buckets {
             let client = ring.cluster.client_of(*bucket);
@@ -50,58 +54,65 @@ impl Ring {
         ring
     }
 
-    async fn make(&self, name: &str, n: u8) -> BucketId {
+    async fn create_bucket(&self, name: &str, n: u8) -> BucketId {
         let properties = Properties::default();
-        let wanted = Creation { name: name.into(), kind: Kind::Register, n: Some(n), properties };
-        let change =
-            BucketChange { change: Change::Create(wanted), asked_ms: 0, registry: Bytes::new() };
+        let creation =
+            BucketSpec { name: name.into(), kind: Kind::Register, n: Some(n), properties };
+        let change = BucketChange {
+            change: RegistryChange::Create(creation),
+            requested_ms: 0,
+            registry: Bytes::new(),
+        };
         match self.cluster.client().call(LEADER, Request::BucketChange(change), 1000).await {
-            Ok(Reply::BucketChanged(made)) => made.bucket,
-            other => panic!("a bucket was not made: {other:?}"),
+            Ok(Reply::BucketChanged(created)) => created.bucket,
+            other => panic!("cannot create a bucket: {other:?}"),
         }
     }
 
-    /// Plans a change until the log takes it: whoever leads makes changes of its own.
-    async fn wish(&self, wish: Wish) {
+    /// Replans a change until the log accepts it, because the leader makes changes of its own.
+    async fn propose_change(&self, topology_change: TopologyChange) {
         for _ in 0..20 {
-            let plan = Plan::of(&self.cluster.log.head(), &wish).expect("it fits");
-            if self.cluster.log.port(LEADER).propose(plan.command()).await.is_ok() {
+            let plan = RebalancePlan::new(&self.cluster.log.head(), &topology_change)
+                .expect("the ring change is valid");
+            if self.cluster.log.handle_for(LEADER).propose(plan.command()).await.is_ok() {
                 return;
             }
         }
-        panic!("{wish:?} was never taken");
+        panic!("{topology_change:?} was never accepted");
     }
 
-    /// Waits until nothing moves. All the while every key is found with a single answer.
-    async fn rest(&mut self) {
+    /// Waits until all moves have finished, asserting throughout that every key is readable with
+    /// r=1.
+    async fn wait_for_moves(&mut self) {
         for _ in 0..600 {
-            self.assert_seen().await;
+            self.assert_readable().await;
             let head = self.cluster.log.shared_head();
             if head.moves().is_empty() && head.wanted().is_empty() {
                 self.cluster.view = head;
                 self.cluster.settle().await;
-                self.assert_seen().await;
+                self.assert_readable().await;
                 return;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        panic!("something moves for ever");
+        panic!("the moves never finished");
     }
 
-    async fn grant(&mut self, wish: Wish) {
-        self.wish(wish).await;
-        self.rest().await;
+    async fn apply_change(&mut self, topology_change: TopologyChange) {
+        self.propose_change(topology_change).await;
+        self.wait_for_moves().await;
     }
 
-    /// All owners have acknowledged each key, so any one of them has to know it. Who leaves is not asked: it may be gone.
-    async fn assert_seen(&self) {
+    /// Asserts that every key is readable with r=1, since all owners have acknowledged it. Leaving
+    /// nodes are skipped because they may be gone.
+    async fn assert_readable(&self) {
         let head = self.cluster.log.shared_head();
         let stays = |node: &NodeId| head.eligible().any(|member| member.id == *node);
-        let asked: Vec<NodeId> = self.cluster.up().into_iter().filter(stays).collect();
+        let coordinators: Vec<NodeId> = self.cluster.up().into_iter().filter(stays).collect();
         for (n, bucket) in &self.buckets {
             let client = self.cluster.client_of(*bucket);
             for key in keys() {
-                for &via in &asked {
+                for &via in &coordinators {
                     let found = client.get(via, &key, &r(1)).await.expect("an owner is up");
                     assert_eq!(values(&found), ["v"], "{key} of N={n} through {via}");
                 }
@@ -114,92 +125,94 @@ fn keys() -> Vec<String> {
     (0..KEYS).map(|number| format!("k{number}")).collect()
 }
 
-/// Five owners, three, five again: the two that came back, or came for the first time, were among the first five at once and
-/// had copied nothing, because nobody had held their seats. A read with r = 1 of what was acknowledged with w = 5 found
-/// nothing. Now a new seat is copied before it counts, from all who own the partition.
+/// Regression test: when the replica count went from five to three and back, the two added owners
+/// counted immediately without copying, because their replica slots had no previous holder. A read
+/// with r=1 missed a write acknowledged with w=5. A new slot now copies from all owners of the
+/// partition before it counts.
 #[tokio::test(start_paused = true)]
-async fn owners_that_come_back_have_copied_before_they_count() {
-    let mut ring = Ring::start().await;
+async fn added_owners_copy_their_data_before_they_count() {
+    let mut ring = ReplicaCountFixture::start().await;
     for replicas in [3, 5, 4, 3, 4, 5] {
-        ring.grant(Wish::Replicas { replicas }).await;
+        ring.apply_change(TopologyChange::Replicas { replicas }).await;
     }
 }
 
-/// The same with other changes in between, each of which brings owners to other places.
+/// Interleaves other changes, each of which reorders the owners.
 #[tokio::test(start_paused = true)]
 async fn an_owner_that_enters_a_quorum_has_copied_first() {
-    let mut ring = Ring::start().await;
-    let zone = |node, zone: &str| Wish::Rezone { node: NodeId(node), zone: zone.into() };
-    for wish in [
+    let mut ring = ReplicaCountFixture::start().await;
+    let zone = |node, zone: &str| TopologyChange::Rezone { node: NodeId(node), zone: zone.into() };
+    for topology_change in [
         zone(2, "z2"),
-        Wish::Replicas { replicas: 3 },
+        TopologyChange::Replicas { replicas: 3 },
         zone(3, "z3"),
-        Wish::Reweight { node: NodeId(4), weight: 3 },
-        Wish::Replicas { replicas: 4 },
-        Wish::Reweight { node: NodeId(4), weight: 1 },
+        TopologyChange::Reweight { node: NodeId(4), weight: 3 },
+        TopologyChange::Replicas { replicas: 4 },
+        TopologyChange::Reweight { node: NodeId(4), weight: 1 },
         zone(2, "z1"),
-        Wish::Leave { node: NodeId(5) },
-        Wish::Replicas { replicas: 5 },
+        TopologyChange::Leave { node: NodeId(5) },
+        TopologyChange::Replicas { replicas: 5 },
     ] {
-        ring.grant(wish).await;
+        ring.apply_change(topology_change).await;
     }
 }
 
-/// A raise is cancelled while some have copied and others have not; it is wished again, and a node dies in the middle of it.
+/// An increase is cancelled when only some owners have copied. It is then requested again, and a
+/// node dies during it.
 #[tokio::test(start_paused = true)]
-async fn a_raise_may_be_cancelled_and_an_owner_may_die() {
-    let mut ring = Ring::start().await;
-    ring.grant(Wish::Replicas { replicas: 3 }).await;
+async fn replica_increase_survives_a_cancel_and_a_dead_owner() {
+    let mut ring = ReplicaCountFixture::start().await;
+    ring.apply_change(TopologyChange::Replicas { replicas: 3 }).await;
     let slow = NodeId(3);
-    ring.cluster.faults(slow).hold([Step::Copy]);
-    ring.wish(Wish::Replicas { replicas: 5 }).await;
+    ring.cluster.faults(slow).hold([MoveStep::Copy]);
+    ring.propose_change(TopologyChange::Replicas { replicas: 5 }).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(!ring.cluster.log.head().moves().is_empty(), "some wait for {slow}");
-    ring.assert_seen().await;
-    while ring.cluster.log.port(LEADER).propose(Command::Cancel).await.is_err() {}
-    ring.rest().await;
-    assert!(ring.cluster.view.left_over() > 0, "some have five owners, some have three");
+    ring.assert_readable().await;
+    while ring.cluster.log.handle_for(LEADER).propose(MembershipCommand::Cancel).await.is_err() {}
+    ring.wait_for_moves().await;
+    assert!(ring.cluster.view.misplaced_count() > 0, "some have five owners, some have three");
 
-    ring.wish(Wish::Rebalance).await;
+    ring.propose_change(TopologyChange::Rebalance).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     let dead = NodeId(6);
     ring.cluster.crash(dead);
     ring.cluster.faults(slow).hold([]);
     ring.cluster.settle().await;
-    ring.grant(Wish::RemoveDead { node: dead }).await;
-    assert_eq!(ring.cluster.view.left_over(), 0);
+    ring.apply_change(TopologyChange::RemoveDead { node: dead }).await;
+    assert_eq!(ring.cluster.view.misplaced_count(), 0);
 }
 
-/// A write with w = 1 may lie with the last owner alone. Its seat goes, and comes back before the former owner has handed
-/// anything over: a read of all five has to know it.
+/// A write with w=1 may be stored only on the last owner. Its replica slot is removed and added
+/// again before the former owner's cleanup runs. A read with r=5 must still find the write.
 #[tokio::test(start_paused = true)]
-async fn what_the_last_owner_alone_has_stays_with_the_owners() {
-    let mut ring = Ring::start().await;
+async fn write_only_on_the_last_owner_survives_a_replica_decrease() {
+    let mut ring = ReplicaCountFixture::start().await;
     let (_, bucket) = ring.buckets[2];
-    let token = Token::of(&bucket.0, b"alone");
+    let token = Token::for_key(&bucket.0, b"alone");
     let partition = ring.cluster.view.partition(token);
     let row = rows::data(partition, token, bucket, b"alone");
-    let event = Event::alone(Actor::new(77, 0), 1);
-    let state = State::put(&Context::new(), event, Bytes::from_static(b"v"));
+    let event = DotEvent::single(Actor::new(77, 0), 1);
+    let state = CrdtState::put(&CausalContext::new(), event, Bytes::from_static(b"v"));
     let last = ring.cluster.view.owners(partition).all()[4];
     ring.cluster.crash(last);
-    let value = Some(Record::encode(&row, None, &state.encode()));
-    let said = Summary::of(&state).write(&row);
-    let writes = [Write { space: Space::Data, row: row.clone(), value }, said];
+    let value = Some(StoredRecord::encode(&row, None, &state.encode()));
+    let summary = RecordSummary::from_state(&state).write(&row);
+    let writes = [RowWrite { space: Keyspace::Data, row: row.clone(), value }, summary];
     let store = ring.cluster.store(last);
-    store.apply(&writes).and_then(|()| store.sync()).expect("memory");
+    store.apply(&writes).and_then(|()| store.sync()).expect("the in-memory store does not fail");
     ring.cluster.boot(last).await;
-    ring.cluster.log.lead(Some(LEADER));
+    ring.cluster.log.set_leader(Some(LEADER));
     ring.cluster.settle().await;
 
-    ring.cluster.up().iter().for_each(|node| ring.cluster.faults(*node).hold([Step::Clean]));
-    ring.grant(Wish::Replicas { replicas: 3 }).await;
+    ring.cluster.up().iter().for_each(|node| ring.cluster.faults(*node).hold([MoveStep::Clean]));
+    ring.apply_change(TopologyChange::Replicas { replicas: 3 }).await;
     let owners = ring.cluster.view.owners(partition).all();
     let has = |node: &NodeId| {
-        ring.cluster.store(*node).get(Space::Data, &row).is_ok_and(|row| row.is_some())
+        ring.cluster.store(*node).get(Keyspace::Data, &row).is_ok_and(|row| row.is_some())
     };
     assert!(!owners.contains(&last) && owners.iter().any(has), "{owners:?}");
-    ring.grant(Wish::Replicas { replicas: 5 }).await;
+    ring.apply_change(TopologyChange::Replicas { replicas: 5 }).await;
     let client = ring.cluster.client_of(bucket);
     let found = client.get(LEADER, "alone", &r(5)).await.expect("all are up");
     assert_eq!(values(&found), ["v"]);

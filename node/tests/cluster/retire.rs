@@ -1,89 +1,115 @@
-//! A member that leaves is let go when it has said that it keeps nothing, and never on the word of an older view.
+//! A leaving member is retired only after it reports that it stores no data, and only if that
+//! report is based on a current view.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use atoll_antientropy::{Actor, Context, Event, State};
-use atoll_node::testing::faulty_store::Step;
-use atoll_ring::{Command, NodeId, Partition, Plan, Wish};
-use atoll_wire::{Envelope, Lane, MovesQuery, Replicate, Reply, Request, Role};
+use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent};
+use atoll_node::testing::faulty_store::MoveStep;
+use atoll_ring::{MembershipCommand, NodeId, Partition, RebalancePlan, TopologyChange};
+use atoll_wire::{Channel, Envelope, MovesQuery, ReplicateRequest, Reply, Request, Role};
 use bytes::Bytes;
 
-use crate::cluster::{Cluster, blind, w};
+use crate::cluster::{TestCluster, blind, w};
 
 const KEY: &str = "k";
 
-/// What came of a proposal is seen in the log: who leads makes changes of its own in between.
-async fn propose(cluster: &Cluster, leader: NodeId, command: Command) {
-    let _ = cluster.log.port(leader).propose(command).await;
+/// Proposes a command and ignores the result. Callers check the log instead, because the leader
+/// makes changes of its own.
+async fn propose(cluster: &TestCluster, leader: NodeId, command: MembershipCommand) {
+    let _ = cluster.log.handle_for(leader).propose(command).await;
 }
 
-/// Rows that a node holds and does not own, as it says itself.
-async fn strays(cluster: &Cluster, of: NodeId) -> u64 {
-    match cluster.client().call(of, Request::Moves(MovesQuery {}), 1000).await {
-        Ok(Reply::Moves(report)) => report.strays,
-        other => panic!("a query for moves was answered with {other:?}"),
+/// Returns the number of orphaned rows that a node reports.
+async fn orphaned_rows(cluster: &TestCluster, node: NodeId) -> u64 {
+    match cluster.client().call(node, Request::Moves(MovesQuery {}), 1000).await {
+        Ok(Reply::Moves(report)) => report.orphans,
+        other => panic!("unexpected reply to a query for moves: {other:?}"),
     }
 }
 
-/// The simulator lost writes (ring, seeds 1, 31 and 38): a leaving member heard of no view in which its moves were over. It
-/// took itself for an owner still, had neither strays nor hints to name, and the leader let it go with the only copy of a
-/// write. Now its word counts from a view at least as new as the leader's only: it is asked again until it has heard, hands
-/// over what it alone holds, and goes.
+/// Regression test for lost writes in the simulator (ring, seeds 1, 31 and 38). A leaving member
+/// never received the view in which its moves had finished. It still considered itself an owner and
+/// reported neither orphaned rows nor hints, so the leader retired it with the only copy of a
+/// write. Its report now counts only if its view is at least as new as the leader's. It is polled
+/// until it has that view and has handed off its data.
 #[tokio::test(start_paused = true)]
 async fn a_node_with_an_old_view_is_not_retired() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = TestCluster::start(5).await;
     let leaver = cluster.owners(KEY)[0];
     let others: Vec<NodeId> = cluster.up().into_iter().filter(|node| *node != leaver).collect();
     let leader = others[0];
     cluster.put(leaver, KEY, "v", &blind(), &w(3)).await.expect("all are up");
-    others.iter().for_each(|node| cluster.faults(*node).hold([Step::Done]));
-    cluster.log.lead(Some(leader));
+    others.iter().for_each(|node| cluster.faults(*node).hold([MoveStep::Done]));
+    cluster.log.set_leader(Some(leader));
     cluster.settle().await;
 
-    // all that it owns is joint, copied, and not finished
-    let plan = Plan::of(&cluster.log.head(), &Wish::Leave { node: leaver }).expect("it fits");
+    // All its partitions are joint and copied, but the moves are not finished.
+    let plan = RebalancePlan::new(&cluster.log.head(), &TopologyChange::Leave { node: leaver })
+        .expect("the ring change is valid");
     propose(&cluster, leader, plan.command()).await;
     assert!(!cluster.log.head().wanted().is_empty() || !cluster.log.head().moves().is_empty());
     while !cluster.log.head().wanted().is_empty() {
         let partitions: Vec<Partition> = cluster.log.head().wanted().keys().copied().collect();
-        propose(&cluster, leader, Command::Begin { partitions }).await;
+        propose(&cluster, leader, MembershipCommand::Begin { partitions }).await;
     }
     cluster.settle().await;
     let joint = cluster.node(leaver).view();
-    assert_eq!(joint.epoch(), cluster.log.head().epoch(), "it has heard so far");
+    assert_eq!(joint.epoch(), cluster.log.head().epoch(), "its view is current so far");
 
-    // from here on it hears of nothing, and keeps a write that nobody else has
-    cluster.network.keep_behind(BTreeSet::from([leaver]));
-    let event = Event::alone(Actor { node: 77, incarnation: 0 }, 1);
-    let alone = State::put(&Context::new(), event, Bytes::from_static(b"alone"));
+    // From here on it receives no views, and stores a write that no other node has.
+    cluster.network.block_view_queries(BTreeSet::from([leaver]));
+    let event = DotEvent::single(Actor { node: 77, incarnation: 0 }, 1);
+    let alone = CrdtState::put(&CausalContext::new(), event, Bytes::from_static(b"alone"));
     let (bucket, role) = (cluster.bucket(), Role::Node);
-    let envelope =
-        Envelope { epoch: joint.epoch(), left_ms: 1000, operation: 1, bucket, trace: false, role };
+    let envelope = Envelope {
+        epoch: joint.epoch(),
+        remaining_ms: 1000,
+        operation: 1,
+        bucket,
+        trace: false,
+        role,
+    };
     let (key, state) = (Bytes::from_static(KEY.as_bytes()), alone.encode().into());
-    let replicate = Replicate::durably(key, state);
+    let replicate = ReplicateRequest::durable(key, state);
     let port = cluster.network.port(leader);
-    let call = port.call(leaver, Lane::Request, envelope, Request::Replicate(replicate));
+    let call = port.call(leaver, Channel::Request, envelope, Request::Replicate(replicate));
     assert!(matches!(call.await, Ok((_, Reply::Replicated(done))) if done.durable));
     others.iter().for_each(|node| cluster.faults(*node).hold([]));
     tokio::time::sleep(Duration::from_secs(30)).await;
     let head = cluster.log.head();
     assert!(head.moves().is_empty() && head.wanted().is_empty(), "its moves are over");
-    assert_eq!(cluster.node(leaver).view().epoch(), joint.epoch(), "and it has not heard");
-    assert_eq!(strays(&cluster, leaver).await, 0, "so it takes what it holds for its own");
-    assert!(head.member(leaver).is_some(), "it was let go on the word of an old view");
-    // on several threads the next view may come between a report and the epoch that is sent with it
-    let envelope =
-        Envelope { epoch: head.epoch(), left_ms: 1000, operation: 0, bucket, trace: false, role };
-    let asked = port.call(leaver, Lane::Control, envelope, Request::Moves(MovesQuery {})).await;
-    assert!(matches!(asked, Ok((_, Reply::Failed(_)))), "it reports to a leader that is ahead");
+    assert_eq!(
+        cluster.node(leaver).view().epoch(),
+        joint.epoch(),
+        "but it has not received that view"
+    );
+    assert_eq!(
+        orphaned_rows(&cluster, leaver).await,
+        0,
+        "so it considers itself the owner of its rows"
+    );
+    assert!(head.member(leaver).is_some(), "it was retired based on an old view");
+    // With several threads, a new view may be installed between building a report and sending it
+    // with an epoch.
+    let envelope = Envelope {
+        epoch: head.epoch(),
+        remaining_ms: 1000,
+        operation: 0,
+        bucket,
+        trace: false,
+        role,
+    };
+    let reply = port.call(leaver, Channel::Control, envelope, Request::Moves(MovesQuery {})).await;
+    assert!(matches!(reply, Ok((_, Reply::Failed(_)))), "it reports to a leader that is ahead");
 
-    cluster.network.keep_behind(BTreeSet::new());
+    cluster.network.block_view_queries(BTreeSet::new());
     tokio::time::sleep(Duration::from_secs(30)).await;
     let head = cluster.log.head();
-    assert_eq!(head.member(leaver), None, "it keeps nothing, and goes");
-    let partition = head.partition(atoll_ring::Token::of(&bucket.0, KEY.as_bytes()));
+    assert_eq!(head.member(leaver), None, "it stores nothing and is retired");
+    let partition = head.partition(atoll_ring::Token::for_key(&bucket.0, KEY.as_bytes()));
     let owners = head.owners(partition).all();
     cluster.crash_all(&owners);
-    let has = |owner: &NodeId| cluster.state(*owner, KEY).is_some_and(|held| held.covers(&alone));
-    assert!(owners.iter().any(has), "what it alone held is with an owner");
+    let has =
+        |owner: &NodeId| cluster.state(*owner, KEY).is_some_and(|stored| stored.covers(&alone));
+    assert!(owners.iter().any(has), "the write that only it had is on an owner");
 }

@@ -1,4 +1,4 @@
-//! Disks that are rolled back without a trace, and the cost of assuming that at every start.
+//! Undetectable disk rollbacks, and the cost of assuming one at every start.
 
 use std::time::Duration;
 
@@ -6,46 +6,56 @@ use atoll_node::{
     HintLimits,
     UnverifiedStart::{self, Serve, Wait},
 };
-use atoll_paxos::Condition;
+use atoll_paxos::ChangeCondition;
 use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, RepairRun, Request};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    cluster::{Cluster, With, blind, r, sloppy_r, sloppy_w, values, w},
-    strong::{Strong, put},
+    cluster::{RequestOptions, TestCluster, blind, r, sloppy_r, sloppy_w, values, w},
+    strong::{StrongBucket, put},
 };
 
+const CONTESTED_KEY: &str = "seat";
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 const THREE: NodeId = NodeId(3);
 
 /// Starts `nodes` nodes that each hold every key. The key `k` is "old" in a strong bucket and in
 /// the default bucket.
-async fn start(nodes: u8, mode: UnverifiedStart) -> (Cluster, Strong) {
-    let mut cluster = Cluster::start_of(nodes.into(), nodes, HintLimits::default()).await;
+async fn start(nodes: u8, mode: UnverifiedStart) -> (TestCluster, StrongBucket) {
+    let mut cluster =
+        TestCluster::start_with_replicas(nodes.into(), nodes, HintLimits::default()).await;
     cluster.unverified_start = mode;
-    cluster.release_exchange();
-    let strong = Strong::create(&cluster).await;
-    strong.done(ONE, "k", put("old")).await;
+    cluster.enable_anti_entropy();
+    let strong = StrongBucket::create(&cluster).await;
+    strong.apply(ONE, "k", put("old")).await;
     cluster.put(ONE, "k", "old", &blind(), &w(nodes)).await.expect("all are up");
     cluster.settle().await;
     (cluster, strong)
 }
 
-async fn write_new(cluster: &Cluster, strong: &Strong, acks: u8) {
-    strong.done(ONE, "k", put("new")).await;
+async fn write_new(cluster: &TestCluster, strong: &StrongBucket, acks: u8) {
+    strong.apply(ONE, "k", put("new")).await;
     cluster.put(ONE, "k", "new", &blind(), &w(acks)).await.expect("enough are up");
 }
 
-async fn assert_new(cluster: &Cluster, strong: &Strong, via: NodeId, with: &With) {
+async fn assert_new(
+    cluster: &TestCluster,
+    strong: &StrongBucket,
+    via: NodeId,
+    options: &RequestOptions,
+) {
     let (_, value) = strong.get(via, "k").await.expect("a majority is up");
     assert_eq!(value.as_deref(), Some("new"));
-    assert_eq!(values(&cluster.get(via, "k", with).await.expect("a quorum is up")), ["new", "old"]);
+    assert_eq!(
+        values(&cluster.get(via, "k", options).await.expect("a quorum is up")),
+        ["new", "old"]
+    );
 }
 
 /// Starts the nodes and waits until they are ready, on virtual time.
-async fn boot_until_ready(cluster: &mut Cluster, nodes: &[NodeId]) {
+async fn boot_until_ready(cluster: &mut TestCluster, nodes: &[NodeId]) {
     cluster.boot_all(nodes).await;
     for node in nodes {
         let ready = timeout(Duration::from_secs(3), cluster.node(*node).synchronized());
@@ -64,7 +74,7 @@ async fn older_copy_does_not_decide_twice_while_the_other_holder_is_away() {
     cluster.unverified_start = Serve;
     boot_until_ready(&mut cluster, &[ONE]).await;
     cluster.unverified_start = Wait;
-    strong.done(ONE, "seat", put("ann").only_if(Condition::Absent)).await;
+    strong.apply(ONE, CONTESTED_KEY, put("ann").only_if(ChangeCondition::Absent)).await;
     write_new(&cluster, &strong, 2).await;
     cluster.crash_all(&[ONE, TWO]);
     cluster.restore(ONE, &copy);
@@ -73,24 +83,28 @@ async fn older_copy_does_not_decide_twice_while_the_other_holder_is_away() {
     cluster.settle().await;
 
     for via in [ONE, THREE] {
-        let bob = strong.change(via, "seat", put("bob").only_if(Condition::Absent)).await;
-        assert_ne!(bob.expect_err("n2 is away").code, ErrorCode::ConditionNotMet);
-        strong.get(via, "k").await.expect_err("n2 is away");
-        cluster.get(via, "k", &r(2)).await.expect_err("n2 is away");
+        let bob =
+            strong.change(via, CONTESTED_KEY, put("bob").only_if(ChangeCondition::Absent)).await;
+        assert_ne!(bob.expect_err("n2 is down").code, ErrorCode::ConditionNotMet);
+        strong.get(via, "k").await.expect_err("n2 is down");
+        cluster.get(via, "k", &r(2)).await.expect_err("n2 is down");
         cluster
             .put(via, "sloppy", "v", &blind(), &sloppy_w(2))
             .await
-            .expect("sloppy requests go on");
-        cluster.get(via, "sloppy", &sloppy_r(2)).await.expect("sloppy requests go on");
+            .expect("sloppy requests still succeed");
+        cluster.get(via, "sloppy", &sloppy_r(2)).await.expect("sloppy requests still succeed");
     }
     assert_eq!(cluster.status(ONE).await.waits_for, [2]);
     let errors = [strong.get(ONE, "k").await.err(), cluster.get(ONE, "k", &r(2)).await.err()];
-    for detail in errors.map(|error| error.expect("n2 is away").detail) {
-        assert!(detail.contains("waits for n2") && detail.contains("--accept-loss"), "{detail}");
+    for detail in errors.map(|error| error.expect("n2 is down").detail) {
+        assert!(detail.contains("waiting for n2") && detail.contains("--accept-loss"), "{detail}");
     }
 
     boot_until_ready(&mut cluster, &[TWO]).await;
-    assert_eq!(strong.get(THREE, "seat").await.expect("all are up").1.as_deref(), Some("ann"));
+    assert_eq!(
+        strong.get(THREE, CONTESTED_KEY).await.expect("all are up").1.as_deref(),
+        Some("ann")
+    );
     assert_new(&cluster, &strong, THREE, &r(2)).await;
 }
 
@@ -106,16 +120,16 @@ async fn cleanly_stopped_node_votes_if_it_reaches_its_witness() {
     cluster.crash(ONE);
     let copy = cluster.backup(ONE);
     boot_until_ready(&mut cluster, &[ONE]).await;
-    strong.done(ONE, "seat", put("ann").only_if(Condition::Absent)).await;
+    strong.apply(ONE, CONTESTED_KEY, put("ann").only_if(ChangeCondition::Absent)).await;
 
     cluster.crash_all(&[ONE, TWO]);
     cluster.restore(ONE, &copy);
     cluster.heal();
     boot_until_ready(&mut cluster, &[ONE]).await;
-    strong.get(THREE, "seat").await.expect_err("the witness is away");
+    strong.get(THREE, CONTESTED_KEY).await.expect_err("the witness is down");
     cluster.isolate(THREE);
     boot_until_ready(&mut cluster, &[TWO]).await;
-    assert!(cluster.status(ONE).await.doubt.contains("n2 remembers a start"));
+    assert!(cluster.status(ONE).await.recovery_reason.contains("n2 knows of a later start"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,7 +144,10 @@ async fn restored_copy_that_is_started_twice_shows_no_older_value() {
         cluster.boot(ONE).await;
         for number in 0..60 {
             let key = format!("filler{number}");
-            cluster.put(ONE, &key, "x", &blind(), &sloppy_w(1)).await.expect("it serves alone");
+            cluster
+                .put(ONE, &key, "x", &blind(), &sloppy_w(1))
+                .await
+                .expect("the node serves while isolated");
         }
         cluster.crash(ONE);
         cluster.boot(TWO).await;
@@ -173,7 +190,7 @@ async fn restarts_need_no_operator_and_no_new_incarnation() {
             cluster.crash_all(&group);
             boot_until_ready(&mut cluster, &group).await;
             assert_new(&cluster, &strong, group[0], &r(majority)).await;
-            strong.done(group[0], "k", put("new")).await;
+            strong.apply(group[0], "k", put("new")).await;
             assert_eq!(cluster.status(group[0]).await.incarnation, 0);
         }
     }
@@ -183,16 +200,16 @@ async fn restarts_need_no_operator_and_no_new_incarnation() {
 async fn recovery_ends_under_continuous_writes() {
     let (mut cluster, strong) = start(3, Wait).await;
     for writer in 0..4 {
-        let (client, strong) = (cluster.client(), Strong(strong.0.clone()));
+        let (client, strong) = (cluster.client(), StrongBucket(strong.0.clone()));
         tokio::spawn(async move {
             for number in 0.. {
                 let key = format!("{writer}-{number}");
                 client.put(TWO, &key, "v", &blind(), &w(2)).await.expect("two are up");
-                strong.done(TWO, &format!("hot{writer}"), put(&key)).await;
+                strong.apply(TWO, &format!("hot{writer}"), put(&key)).await;
             }
         });
     }
-    cluster.network.slow(TWO, ONE, Duration::from_millis(5));
+    cluster.network.set_delay(TWO, ONE, Duration::from_millis(5));
     cluster.crash(ONE);
     sleep(Duration::from_millis(300)).await;
     boot_until_ready(&mut cluster, &[ONE]).await;
@@ -224,14 +241,14 @@ async fn waiting_node_serves_after_the_operator_accepts_the_loss() {
     boot_until_ready(&mut cluster, &[ONE]).await;
     strong.get(ONE, "k").await.expect_err("n1 waits for n2");
     let accept = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
-    cluster.client().call(ONE, accept, 5000).await.expect("it is up");
+    cluster.client().call(ONE, accept, 5000).await.expect("the node is up");
     write_new(&cluster, &strong, 2).await;
     assert_new(&cluster, &strong, ONE, &r(2)).await;
     assert_eq!(cluster.status(ONE).await.waits_for, [0; 0]);
 }
 
-/// The next event after a clean stop claims all counters since the previous one. From an older copy
-/// that claim would erase the events of the lost start.
+/// The next event after a clean stop covers all counters since the previous one. On an older copy,
+/// that would erase the events of the lost start.
 #[tokio::test(start_paused = true)]
 async fn cleanly_stopped_copy_erases_no_later_write() {
     for mode in [Serve, Wait] {
@@ -245,10 +262,10 @@ async fn cleanly_stopped_copy_erases_no_later_write() {
         cluster.restore(ONE, &copy);
         cluster.clock(ONE).jump(1_770_000_000_000);
         cluster.boot_all(&[ONE, THREE]).await;
-        cluster.put(ONE, "k", "new", &blind(), &sloppy_w(1)).await.expect("it serves");
+        cluster.put(ONE, "k", "new", &blind(), &sloppy_w(1)).await.expect("the node serves");
         boot_until_ready(&mut cluster, &[TWO]).await;
         sleep(Duration::from_secs(90)).await;
-        cluster.assert_whole("k", &["lost", "new", "old"]).await;
+        cluster.assert_converged("k", &["lost", "new", "old"]).await;
         strong.get(ONE, "k").await.expect("all are up");
     }
 }

@@ -1,34 +1,39 @@
-//! How nodes begin to serve after a start: under the incarnation that they had, or under a new one.
+//! Node startup, and when a node takes a new incarnation.
 //!
-//! The clocks of these machines stand far before 2025, so counters do not jump at a start unless a test sets them: what is
-//! proved here, it is proved without clocks.
+//! The simulated clocks are set long before 2025, so counters do not jump at startup unless a test
+//! changes the clocks. These tests therefore do not rely on clocks for safety.
 
 use std::time::Duration;
 
-use atoll_node::{Faults, HintLimits, Node, UnverifiedStart};
-use atoll_ring::{Command, Entry, Epoch, NodeId, Plan, View, Wish};
-use atoll_wire::{Effect, ErrorCode, Outcome, limits::TIMEOUT_MS_MAX};
+use atoll_node::{HintLimits, Node, StoreFaults, UnverifiedStart};
+use atoll_ring::{
+    Epoch, MembershipCommand, MembershipEntry, NodeId, RebalancePlan, TopologyChange, View,
+};
+use atoll_wire::{ErrorCode, ReplicaOutcome, WriteEffect, limits::TIMEOUT_MS_MAX};
 
-use crate::cluster::{Cluster, DEFAULT, With, blind, lines, r, sloppy_w, values, w};
+use crate::cluster::{
+    DEFAULT, RequestOptions, TestCluster, blind, r, replica_outcomes, sloppy_w, values, w,
+};
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 const THREE: NodeId = NodeId(3);
 const ALL: [NodeId; 3] = [ONE, TWO, THREE];
 
-async fn incarnation(cluster: &Cluster, node: NodeId) -> u32 {
+async fn incarnation(cluster: &TestCluster, node: NodeId) -> u32 {
     cluster.status(node).await.incarnation
 }
 
-/// Restarts a node, so that its peers know of a start that an earlier copy has not seen.
-async fn restart(cluster: &mut Cluster, node: NodeId) {
+/// Restarts a node, so that its peers record a start that an earlier copy of its disk does not
+/// contain.
+async fn restart(cluster: &mut TestCluster, node: NodeId) {
     cluster.crash(node);
     cluster.boot(node).await;
     cluster.settle().await;
 }
 
-/// What is on the walls of all machines from now on; a day after the last time.
-fn set_clocks(cluster: &Cluster, day: i64) {
+/// Sets all wall clocks to 2026 if `day` is 0, and otherwise advances them by one day.
+fn set_clocks(cluster: &TestCluster, day: i64) {
     const DAY_MS: i64 = 24 * 3_600_000;
     const IN_2026_MS: i64 = 1_770_000_000_000;
     for node in ALL {
@@ -36,121 +41,133 @@ fn set_clocks(cluster: &Cluster, day: i64) {
     }
 }
 
-/// An emptied node comes back under a new incarnation each time, says why it is in doubt, and the dots of its incarnations are
-/// different.
+/// A wiped node takes a new incarnation each time, reports why its data is unverified, and uses
+/// distinct dots in each incarnation.
 #[tokio::test(start_paused = true)]
 async fn each_wipe_is_a_new_incarnation() {
-    let mut cluster = Cluster::start(3).await;
-    let mut seen = Vec::new();
+    let mut cluster = TestCluster::start(3).await;
+    let mut incarnations = Vec::new();
     for _ in 0..4 {
         let status = cluster.status(ONE).await;
-        assert!(!seen.contains(&status.incarnation), "{seen:?}");
-        seen.push(status.incarnation);
-        let stored = cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("up");
+        assert!(!incarnations.contains(&status.incarnation), "{incarnations:?}");
+        incarnations.push(status.incarnation);
+        let stored = cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
         assert_eq!((stored.dot.0, stored.dot.1), (1, status.incarnation));
         cluster.wipe(ONE);
         cluster.boot(ONE).await;
         let status = cluster.status(ONE).await;
-        assert!(status.doubt.contains("is empty"), "{}", status.doubt);
-        assert_eq!((status.partitions_in_doubt, status.rising.as_str()), (64, ""));
+        assert!(status.recovery_reason.contains("is empty"), "{}", status.recovery_reason);
+        assert_eq!((status.unverified_partitions, status.starting_reason.as_str()), (64, ""));
         cluster.settle().await;
     }
-    let found = cluster.get(TWO, "k", &r(2)).await.expect("up");
+    let found = cluster.get(TWO, "k", &r(2)).await.expect("the owners are up");
     assert_eq!(values(&found), ["v"; 4], "every incarnation has its own dots");
 }
 
-/// Nodes that start together and remember no more of each other than they have count in each other's reads at once, also if they
-/// were asked before they served. If one is cut off then, the others are a quorum.
+/// Nodes that start together with consistent histories count for each other's reads immediately,
+/// even if they were contacted before they were serving. If one is then cut off, the others form a
+/// quorum.
 #[tokio::test(start_paused = true)]
 async fn nodes_that_start_together_and_agree_count() {
-    let mut cluster = Cluster::start(3).await;
-    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("up");
+    let mut cluster = TestCluster::start(3).await;
+    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     cluster.crash_all(&ALL);
-    // one waits for three, and two has long answered and serves
-    cluster.network.slow(ONE, THREE, Duration::from_millis(100));
+    // n1 is still waiting for n3 when n2 has replied and is serving.
+    cluster.network.set_delay(ONE, THREE, Duration::from_millis(100));
     cluster.boot_all(&ALL).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
-    assert_eq!(cluster.status(ONE).await.unheard, [0; 0]);
+    assert_eq!(cluster.status(ONE).await.unconfirmed, [0; 0]);
     cluster.isolate(THREE);
-    let found = cluster.get(TWO, "k", &r(2)).await.expect("two of three are there and count");
+    let found = cluster.get(TWO, "k", &r(2)).await.expect("two owners are up and count");
     assert_eq!(values(&found), ["v"]);
 }
 
-/// A power loss alone takes no incarnation and makes no doubt, whatever was on its way to the disks.
+/// This holds whichever unsynced batches survive.
 #[tokio::test(start_paused = true)]
-async fn a_power_loss_is_no_amnesia() {
-    let mut cluster = Cluster::start(3).await;
+async fn power_loss_causes_no_new_incarnation_or_recovery() {
+    let mut cluster = TestCluster::start(3).await;
     for keep in 0..4 {
         for number in 0..10 {
-            let with = With { w: Some(1), dw: Some(0), ..DEFAULT };
-            cluster.put(ONE, &format!("k{number}"), "v", &blind(), &with).await.expect("up");
+            let options = RequestOptions { w: Some(1), dw: Some(0), ..DEFAULT };
+            cluster
+                .put(ONE, &format!("k{number}"), "v", &blind(), &options)
+                .await
+                .expect("the owners are up");
         }
         ALL.iter().for_each(|node| cluster.crash_keeping(*node, keep));
         cluster.boot_all(&ALL).await;
         cluster.settle().await;
         for node in ALL {
             let status = cluster.status(node).await;
-            assert_eq!((status.incarnation, status.doubt.as_str()), (0, ""), "{node}");
+            assert_eq!((status.incarnation, status.recovery_reason.as_str()), (0, ""), "{node}");
         }
     }
 }
 
-/// Nobody has to permit anything: an emptied node that finds nobody, and a log without a majority, serves at once. What it is
-/// given then is kept when the others are back, beside what they have. It may be no owner any more, for all that it knows, so it
-/// counts as a fallback: a strict write is kept too, and not acknowledged.
+/// A wiped node serves immediately, even with no reachable peer and no Raft majority. Its writes
+/// are merged with the others' data when they return. It cannot know whether it is still an owner,
+/// so it counts as a fallback: a strict write is stored but not acknowledged.
 #[tokio::test(start_paused = true)]
-async fn an_emptied_node_serves_alone() {
-    let mut cluster = Cluster::start(3).await;
-    cluster.put(TWO, "k", "before", &blind(), &w(3)).await.expect("up");
+async fn wiped_node_serves_as_a_fallback_while_isolated() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.put(TWO, "k", "before", &blind(), &w(3)).await.expect("the owners are up");
     cluster.log.set_majority(false);
     cluster.crash_all(&[TWO, THREE]);
     cluster.wipe(ONE);
     cluster.boot(ONE).await;
     assert_ne!(incarnation(&cluster, ONE).await, 0);
-    let stored = cluster.put(ONE, "k", "alone", &blind(), &sloppy_w(1)).await.expect("it serves");
-    assert_eq!(lines(&stored.receipt)[0], (ONE, Some(ONE), Outcome::Durable));
+    let stored =
+        cluster.put(ONE, "k", "alone", &blind(), &sloppy_w(1)).await.expect("the node serves");
+    assert_eq!(replica_outcomes(&stored.receipt)[0], (ONE, Some(ONE), ReplicaOutcome::Durable));
     let strict = cluster.put(ONE, "k", "strict", &blind(), &w(1)).await.expect_err("no owner");
-    assert_eq!((strict.code, strict.effect), (ErrorCode::WriteQuorumNotMet, Effect::Applied(1)));
-    assert!(strict.detail.contains("; n1 stored it, but"), "{}", strict.detail);
+    assert_eq!(
+        (strict.code, strict.effect),
+        (ErrorCode::WriteQuorumNotMet, WriteEffect::Applied(1))
+    );
+    assert!(strict.detail.contains("; n1 stored the write but"), "{}", strict.detail);
     cluster.boot_all(&[TWO, THREE]).await;
     cluster.settle().await;
-    let found = cluster.get(TWO, "k", &r(3)).await.expect("all are there");
+    let found = cluster.get(TWO, "k", &r(3)).await.expect("all nodes are up");
     assert_eq!(values(&found), ["alone", "before", "strict"]);
     cluster.crash_all(&[TWO, THREE]);
-    cluster.put(ONE, "k", "owner", &blind(), &w(1)).await.expect("it knows the view again");
+    cluster.put(ONE, "k", "owner", &blind(), &w(1)).await.expect("the view is confirmed");
 }
 
-/// A directory restored from an older copy, with all that lies beside the store, looks whole. Its peers remember a later start.
-/// What it wrote after the copy was made is on the other owners, and its next write does not erase it.
+/// A complete older copy of the data directory looks intact, but the peers remember a later start.
+/// The node's next write does not erase what it wrote after the copy was taken.
 #[tokio::test(start_paused = true)]
 async fn a_restored_copy_is_noticed_by_the_peers() {
-    let mut cluster = Cluster::start(3).await;
-    cluster.put(ONE, "k", "before", &blind(), &w(3)).await.expect("up");
+    let mut cluster = TestCluster::start(3).await;
+    cluster.put(ONE, "k", "before", &blind(), &w(3)).await.expect("the owners are up");
     let copy = cluster.backup(ONE);
     restart(&mut cluster, ONE).await;
-    cluster.put(ONE, "k", "after", &blind(), &w(3)).await.expect("up");
+    cluster.put(ONE, "k", "after", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
     cluster.crash(ONE);
     cluster.restore(ONE, &copy);
     cluster.boot(ONE).await;
     let status = cluster.status(ONE).await;
     assert_ne!(status.incarnation, 0);
-    assert!(status.doubt.contains("remembers a start"), "{}", status.doubt);
-    let stored = cluster.put(ONE, "k", "again", &blind(), &w(3)).await.expect("up");
+    assert!(
+        status.recovery_reason.contains("knows of a later start"),
+        "{}",
+        status.recovery_reason
+    );
+    let stored = cluster.put(ONE, "k", "again", &blind(), &w(3)).await.expect("the owners are up");
     assert_eq!((stored.dot.0, stored.dot.1), (1, status.incarnation));
-    let found = cluster.get(TWO, "k", &r(2)).await.expect("up");
+    let found = cluster.get(TWO, "k", &r(2)).await.expect("the owners are up");
     assert_eq!(values(&found), ["after", "again", "before"]);
 }
 
-/// What peers remember outlives them: they have it from pings, and it went to their disks with their own commits.
+/// Peers learn of a node's starts from pings and persist this with their next commits.
 #[tokio::test(start_paused = true)]
-async fn what_peers_remember_of_a_node_is_durable() {
-    let mut cluster = Cluster::start(3).await;
+async fn rollback_is_detected_after_the_peers_restart() {
+    let mut cluster = TestCluster::start(3).await;
     let copy = cluster.backup(ONE);
     restart(&mut cluster, ONE).await;
-    cluster.put(ONE, "k", "after", &blind(), &w(3)).await.expect("up");
+    cluster.put(ONE, "k", "after", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
-    cluster.put(ONE, "k2", "their next commits", &blind(), &w(3)).await.expect("up");
+    cluster.put(ONE, "k2", "their next commits", &blind(), &w(3)).await.expect("the owners are up");
     cluster.crash_all(&ALL);
     cluster.restore(ONE, &copy);
     cluster.boot_all(&ALL).await;
@@ -158,36 +175,40 @@ async fn what_peers_remember_of_a_node_is_durable() {
     assert_eq!(incarnation(&cluster, TWO).await, 0);
 }
 
-/// A journal without its tail is noticed by the mark beside it, with nobody to ask; and once the node has seen to it, the
-/// next start goes on.
+/// No peer is needed to detect it. Once the node has handled the loss, the next start keeps its
+/// incarnation.
 #[tokio::test(start_paused = true)]
-async fn a_lost_tail_is_noticed_by_the_mark_alone() {
-    let mut cluster = Cluster::start(3).await;
+async fn truncated_wal_is_detected_by_the_durable_mark_alone() {
+    let mut cluster = TestCluster::start(3).await;
     let copy = cluster.backup(ONE);
-    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("up");
+    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     cluster.crash_all(&ALL);
     cluster.lose_tail(ONE, &copy);
     cluster.boot(ONE).await;
     let status = cluster.status(ONE).await;
-    assert!(status.doubt.contains("has lost its newest commits"), "{}", status.doubt);
+    assert!(
+        status.recovery_reason.contains("has lost its newest commits"),
+        "{}",
+        status.recovery_reason
+    );
     cluster.boot_all(&[TWO, THREE]).await;
     cluster.settle().await;
     cluster.crash(ONE);
     cluster.boot(ONE).await;
     let after = cluster.status(ONE).await;
-    assert_eq!(after.incarnation, status.incarnation, "it has been seen to");
-    assert_eq!(after.partitions_in_doubt, 64, "doubt does not end with a restart");
+    assert_eq!(after.incarnation, status.incarnation, "the loss was already handled");
+    assert_eq!(after.unverified_partitions, 64, "a restart does not end the recovery");
 }
 
-/// A node was restored in place from a backup, and served before it reached its peers. It gave out dots again that they knew,
-/// a new value took the dot of an old one, and the old one, which all owners had acknowledged, vanished everywhere. Now what
-/// it writes alone is under a new incarnation; when it meets the others it knows that it has lost something, and goes on.
+/// Regression test: a node restored from a backup served before reaching its peers and reused dots.
+/// A new value took the dot of an acknowledged one, which then vanished on all owners. An isolated
+/// node now writes under a new incarnation, and detects the data loss when it reaches its peers.
 #[tokio::test(start_paused = true)]
-async fn a_restored_copy_that_begins_alone_loses_nothing() {
-    let mut cluster = Cluster::start(3).await;
+async fn restored_node_that_starts_isolated_loses_no_writes() {
+    let mut cluster = TestCluster::start(3).await;
     let copy = cluster.backup(ONE);
     restart(&mut cluster, ONE).await;
-    cluster.put(ONE, "k", "A", &blind(), &w(3)).await.expect("up");
+    cluster.put(ONE, "k", "A", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
     cluster.crash(ONE);
     cluster.restore(ONE, &copy);
@@ -195,39 +216,39 @@ async fn a_restored_copy_that_begins_alone_loses_nothing() {
     cluster.boot(ONE).await;
     let alone = cluster.status(ONE).await;
     assert_ne!(alone.incarnation, 0);
-    cluster.put(ONE, "k", "B", &blind(), &sloppy_w(1)).await.expect("it serves");
+    cluster.put(ONE, "k", "B", &blind(), &sloppy_w(1)).await.expect("the node serves");
     for number in 0..30 {
-        // now it has more commits than the others remember
-        let with = With { w: Some(1), timeout_ms: 100, ..DEFAULT };
-        let _ = cluster.put(ONE, &format!("other{number}"), "v", &blind(), &with).await;
+        // Give it more commits than its peers remember.
+        let options = RequestOptions { w: Some(1), timeout_ms: 100, ..DEFAULT };
+        let _ = cluster.put(ONE, &format!("other{number}"), "v", &blind(), &options).await;
     }
     cluster.rejoin(ONE);
     cluster.settle().await;
     let met = cluster.status(ONE).await;
-    assert!(met.doubt.contains("remembers a start"), "{}", met.doubt);
+    assert!(met.recovery_reason.contains("knows of a later start"), "{}", met.recovery_reason);
     assert_ne!(met.incarnation, alone.incarnation, "and there may be a copy of the copy");
-    cluster.put(ONE, "k", "C", &blind(), &w(3)).await.expect("it serves");
+    cluster.put(ONE, "k", "C", &blind(), &w(3)).await.expect("the node serves");
     for node in ALL {
-        let found = cluster.get(node, "k", &r(3)).await.expect("all are there");
+        let found = cluster.get(node, "k", &r(3)).await.expect("all nodes are up");
         assert_eq!(values(&found), ["A", "B", "C"], "{node}");
     }
 }
 
-/// Until a peer has said what it remembers, silence means nothing: a strict read that meets a restored copy and one other
-/// owner must not miss what the copy had acknowledged.
+/// A strict read of a restored copy and one other owner must not miss a write that the node
+/// acknowledged before the restore.
 #[tokio::test(start_paused = true)]
-async fn a_copy_does_not_count_before_it_has_heard_its_peers() {
+async fn restored_node_does_not_count_until_its_peers_confirm_its_start() {
     for delay_ms in 0..40 {
-        let mut cluster = Cluster::start(3).await;
+        let mut cluster = TestCluster::start(3).await;
         cluster.unverified_start = UnverifiedStart::Wait;
         let copy = cluster.backup(ONE);
         cluster.crash(TWO);
-        cluster.put(ONE, "k", "v", &blind(), &w(2)).await.expect("two are there");
+        cluster.put(ONE, "k", "v", &blind(), &w(2)).await.expect("two owners are up");
         cluster.settle().await;
         cluster.crash_all(&[ONE, THREE]);
         cluster.restore(ONE, &copy);
         cluster.boot(ONE).await;
-        cluster.begin(TWO).await;
+        cluster.boot_in_background(TWO).await;
         tokio::time::sleep(Duration::from_millis(delay_ms * 20)).await;
         for via in [ONE, TWO] {
             if let Ok(found) = cluster.get(via, "k", &r(2)).await {
@@ -241,36 +262,43 @@ async fn a_copy_does_not_count_before_it_has_heard_its_peers() {
     }
 }
 
-/// Somebody says of an emptied disk that it has never been used. The peers know better.
+/// A wiped disk is declared to be new, but the peers remember the node.
 #[tokio::test(start_paused = true)]
-async fn a_first_start_is_believed_only_if_nobody_remembers() {
-    let mut cluster = Cluster::start(3).await;
-    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("up");
+async fn first_start_claim_is_overridden_if_peers_remember_the_node() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
     cluster.wipe(ONE);
-    cluster.call_new(ONE);
+    cluster.mark_as_new(ONE);
     cluster.boot(ONE).await;
     let status = cluster.status(ONE).await;
     assert_ne!(status.incarnation, 0);
-    assert!(status.doubt.contains("remembers"), "{}", status.doubt);
+    assert!(
+        status.recovery_reason.contains("knows of a later start"),
+        "{}",
+        status.recovery_reason
+    );
 }
 
-/// All nodes are put back to the same moment, and nobody can tell: each remembers of the others just what they have. A client
-/// still has a context of a time that is gone. It covers nothing that was written since.
+/// All nodes are rolled back to the same moment, which is undetectable. A client's context from the
+/// lost period covers nothing that was written after the restore.
 #[tokio::test(start_paused = true)]
 async fn a_context_from_before_a_restore_of_all_erases_nothing() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     set_clocks(&cluster, 0);
     cluster.crash_all(&ALL);
     cluster.boot_all(&ALL).await;
     cluster.settle().await;
-    cluster.put(ONE, "k", "kept", &blind(), &w(3)).await.expect("up");
+    cluster.put(ONE, "k", "kept", &blind(), &w(3)).await.expect("the owners are up");
     let copies = ALL.map(|node| cluster.backup(node));
     for restarts in 0..2 {
         for number in 0..5 {
-            cluster.put(ONE, "k", &format!("gone{number}"), &blind(), &w(3)).await.expect("up");
+            cluster
+                .put(ONE, "k", &format!("gone{number}"), &blind(), &w(3))
+                .await
+                .expect("the owners are up");
         }
-        let seen = cluster.get(ONE, "k", &r(3)).await.expect("up").context;
+        let read_context = cluster.get(ONE, "k", &r(3)).await.expect("the owners are up").context;
         for _ in 0..restarts {
             set_clocks(&cluster, 1);
             cluster.crash_all(&ALL);
@@ -282,106 +310,128 @@ async fn a_context_from_before_a_restore_of_all_erases_nothing() {
         cluster.boot_all(&ALL).await;
         cluster.settle().await;
         for number in 0..9 {
-            cluster.put(ONE, "k", &format!("new{number}"), &blind(), &w(3)).await.expect("up");
+            cluster
+                .put(ONE, "k", &format!("new{number}"), &blind(), &w(3))
+                .await
+                .expect("the owners are up");
         }
-        cluster.put(ONE, "k", "late", &seen, &w(3)).await.expect("up");
-        let found = cluster.get(TWO, "k", &r(3)).await.expect("up");
+        cluster.put(ONE, "k", "late", &read_context, &w(3)).await.expect("the owners are up");
+        let found = cluster.get(TWO, "k", &r(3)).await.expect("the owners are up");
         let new: Vec<String> = (0..9).map(|number| format!("new{number}")).collect();
         assert_eq!(values(&found), [&["late".to_owned()][..], &new].concat(), "{restarts}");
     }
 }
 
-/// The same with clocks that do not help: whoever coordinates sees that the context knows more of it than it does itself, and
-/// refuses it. Once such a node stopped for good.
+/// As above, but without help from the clocks. The coordinator sees that the context contains its
+/// own dots that it has not issued, and rejects it. (Previously the node stopped permanently.)
 #[tokio::test(start_paused = true)]
-async fn a_context_that_knows_too_much_is_refused() {
-    let mut cluster = Cluster::start(3).await;
+async fn context_with_dots_from_a_lost_history_is_rejected() {
+    let mut cluster = TestCluster::start(3).await;
     let copies = ALL.map(|node| cluster.backup(node));
     restart(&mut cluster, ONE).await; // skips as many counters as the start from the copy will
     for number in 0..9 {
-        cluster.put(ONE, "k", &format!("gone{number}"), &blind(), &w(3)).await.expect("up");
+        cluster
+            .put(ONE, "k", &format!("gone{number}"), &blind(), &w(3))
+            .await
+            .expect("the owners are up");
     }
-    let seen = cluster.get(ONE, "k", &r(3)).await.expect("up").context;
+    let read_context = cluster.get(ONE, "k", &r(3)).await.expect("the owners are up").context;
     cluster.crash_all(&ALL);
     ALL.iter().zip(&copies).for_each(|(node, copy)| cluster.restore(*node, copy));
     cluster.boot_all(&ALL).await;
     cluster.settle().await;
-    assert_eq!(incarnation(&cluster, ONE).await, 0, "nobody could tell");
-    let refused = cluster.put(ONE, "k", "v", &seen, &w(3)).await.expect_err("it knows too much");
+    assert_eq!(incarnation(&cluster, ONE).await, 0, "the rollback is undetectable");
+    let refused = cluster
+        .put(ONE, "k", "v", &read_context, &w(3))
+        .await
+        .expect_err("the context contains unissued dots");
     assert_eq!(refused.code, ErrorCode::ContextMalformed);
     assert!(refused.detail.contains("Read the key again"), "{}", refused.detail);
     assert_ne!(incarnation(&cluster, ONE).await, 0);
-    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("it goes on");
-    let found = cluster.get(TWO, "k", &r(3)).await.expect("up");
+    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the node keeps serving");
+    let found = cluster.get(TWO, "k", &r(3)).await.expect("the owners are up");
     assert_eq!(values(&found), ["v"]);
 }
 
-/// All nodes are restored from copies of different moments. They serve as soon as they have heard each other, what any copy held is there, and after a
-/// while nobody is in doubt.
+/// The nodes serve as soon as they have contacted each other. Data from every copy is present, and
+/// recovery eventually finishes on all of them.
 #[tokio::test(start_paused = true)]
 async fn a_cluster_restored_from_different_moments_serves_at_once() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     let mut copies = Vec::new();
     for node in ALL {
-        cluster.put(node, "all", &format!("until {node}"), &blind(), &w(3)).await.expect("up");
-        cluster.put(node, &format!("before {node}"), "v", &blind(), &w(3)).await.expect("up");
+        cluster
+            .put(node, "all", &format!("until {node}"), &blind(), &w(3))
+            .await
+            .expect("the owners are up");
+        cluster
+            .put(node, &format!("before {node}"), "v", &blind(), &w(3))
+            .await
+            .expect("the owners are up");
         cluster.settle().await;
         copies.push(cluster.backup(node));
     }
-    cluster.put(ONE, "all", "gone", &blind(), &w(3)).await.expect("up");
+    cluster.put(ONE, "all", "gone", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
     cluster.crash_all(&ALL);
     ALL.iter().zip(&copies).for_each(|(node, copy)| cluster.restore(*node, copy));
-    cluster.release_exchange();
+    cluster.enable_anti_entropy();
     cluster.boot_all(&ALL).await;
-    tokio::time::sleep(Duration::from_secs(1)).await; // until they have heard each other
+    tokio::time::sleep(Duration::from_secs(1)).await; // Wait until they have contacted each other.
     for via in ALL {
         for node in ALL {
-            let found = cluster.get(via, &format!("before {node}"), &r(2)).await.expect("at once");
+            let found = cluster
+                .get(via, &format!("before {node}"), &r(2))
+                .await
+                .expect("served immediately");
             assert_eq!(values(&found), ["v"], "of {node} via {via}");
         }
-        let found = cluster.get(via, "all", &r(2)).await.expect("at once");
+        let found = cluster.get(via, "all", &r(2)).await.expect("served immediately");
         assert_eq!(values(&found), ["until n1", "until n2", "until n3"]);
-        let found = cluster.get(via, "never written", &r(2)).await.expect("at once");
+        let found = cluster.get(via, "never written", &r(2)).await.expect("served immediately");
         assert_eq!(values(&found), [""; 0]);
-        cluster.put(via, "new", &via.to_string(), &blind(), &w(2)).await.expect("at once");
+        cluster
+            .put(via, "new", &via.to_string(), &blind(), &w(2))
+            .await
+            .expect("served immediately");
     }
     tokio::time::sleep(Duration::from_millis(3 * u64::from(TIMEOUT_MS_MAX))).await;
     for node in ALL {
-        assert_eq!(cluster.status(node).await.partitions_in_doubt, 0, "{node}");
-        let found = cluster.get(node, "new", &r(1)).await.expect("up");
+        assert_eq!(cluster.status(node).await.unverified_partitions, 0, "{node}");
+        let found = cluster.get(node, "new", &r(1)).await.expect("the owners are up");
         assert_eq!(values(&found), ["n1", "n2", "n3"]);
     }
 }
 
-/// A copy of a data directory is started elsewhere while the original serves. It ends before it has acknowledged anything, and
-/// the original does not notice.
+/// A copy of a data directory is started elsewhere while the original is serving. It exits before
+/// acknowledging anything, and the original is unaffected.
 #[tokio::test(start_paused = true)]
-async fn a_copy_beside_its_living_original_ends() {
-    let mut cluster = Cluster::start(3).await;
-    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("up");
+async fn duplicate_of_a_running_node_fails_to_start() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.put(ONE, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
     cluster.settle().await;
     let copy = cluster.backup(ONE);
-    let error = cluster.start_beside(ONE, &copy).await.expect_err("it is one too many");
-    assert!(error.0.contains("another process serves as n1"), "{error}");
+    let error = cluster.start_duplicate(ONE, &copy).await.expect_err("it is a duplicate");
+    assert!(error.0.contains("another process is running as n1"), "{error}");
     cluster.settle().await;
     let status = cluster.status(ONE).await;
-    assert_eq!((status.incarnation, status.doubt.as_str()), (0, ""));
-    cluster.put(ONE, "k", "w", &blind(), &w(3)).await.expect("up");
+    assert_eq!((status.incarnation, status.recovery_reason.as_str()), (0, ""));
+    cluster.put(ONE, "k", "w", &blind(), &w(3)).await.expect("the owners are up");
 }
 
-/// What a year costs: a key that is written every week, while all nodes are restarted every week, together or one after the
-/// other. Its context has one interval for each node in the end, as on the first day.
+/// A key is written and all nodes are restarted every week, together or in sequence. After a year
+/// the context still has one interval per node.
 #[tokio::test(start_paused = true)]
 async fn a_year_of_restarts_leaves_no_trace_in_a_context() {
     for together in [true, false] {
-        let mut cluster = Cluster::start(3).await;
+        let mut cluster = TestCluster::start(3).await;
         set_clocks(&cluster, 0);
         let mut bytes = Vec::new();
         for _ in 0..52 {
             for node in ALL {
-                let seen = cluster.get(node, "k", &r(2)).await.expect("up").context;
-                cluster.put(node, "k", "v", &seen, &w(3)).await.expect("up");
+                let read_context =
+                    cluster.get(node, "k", &r(2)).await.expect("the owners are up").context;
+                cluster.put(node, "k", "v", &read_context, &w(3)).await.expect("the owners are up");
             }
             for _ in 0..7 {
                 set_clocks(&cluster, 1);
@@ -400,7 +450,7 @@ async fn a_year_of_restarts_leaves_no_trace_in_a_context() {
                 }
             }
             cluster.settle().await;
-            let context = cluster.state(ONE, "k").expect("it is there").context().clone();
+            let context = cluster.state(ONE, "k").expect("it exists").context().clone();
             assert_eq!(context.intervals(), 3, "{context}");
             bytes.push(context.encode().len());
         }
@@ -409,14 +459,14 @@ async fn a_year_of_restarts_leaves_no_trace_in_a_context() {
     }
 }
 
-/// A cluster of one has nobody who knows what is missing. It says what can be done.
+/// In a single-node cluster, no peer can supply the lost data. The error gives the next step.
 #[tokio::test(start_paused = true)]
 async fn a_single_node_without_data_does_not_start() {
-    let mut cluster = Cluster::start_of(1, 1, HintLimits::default()).await;
-    cluster.put(ONE, "k", "v", &blind(), &w(1)).await.expect("up");
+    let mut cluster = TestCluster::start_with_replicas(1, 1, HintLimits::default()).await;
+    cluster.put(ONE, "k", "v", &blind(), &w(1)).await.expect("the owners are up");
     let backup = cluster.backup(ONE);
     cluster.wipe(ONE);
-    let error = cluster.boot_with(ONE, Faults::new()).await.expect_err("nobody knows");
+    let error = cluster.boot_with(ONE, StoreFaults::new()).await.expect_err("no peer has the data");
     assert!(error.0.contains("--first-start"), "{error}");
     cluster.crash(ONE);
     cluster.restore(ONE, &backup);
@@ -425,46 +475,49 @@ async fn a_single_node_without_data_does_not_start() {
     assert_eq!(values(&found), ["v"]);
 }
 
-/// A node that has not begun to serve is a [`Node`] all the same: it can be stopped in order, and its next start goes on.
+/// A [`Node`] that is not serving yet can be stopped cleanly, and its next start continues the
+/// recovery.
 #[tokio::test(start_paused = true)]
-async fn a_rising_node_can_be_stopped() {
-    let mut cluster = Cluster::start(3).await;
+async fn starting_node_can_be_stopped() {
+    let mut cluster = TestCluster::start(3).await;
     cluster.crash(THREE);
     cluster.wipe(ONE);
-    cluster.begin(ONE).await;
-    Node::stop(cluster.node(ONE)).await.expect("memory does not fail");
+    cluster.boot_in_background(ONE).await;
+    Node::stop(cluster.node(ONE)).await.expect("the in-memory store does not fail");
     cluster.crash(ONE);
-    cluster.begin(ONE).await;
+    cluster.boot_in_background(ONE).await;
     cluster.boot(THREE).await;
     cluster.settle().await;
     let status = cluster.status(ONE).await;
     assert_ne!(status.incarnation, 0);
-    assert_eq!(status.partitions_in_doubt, 64);
+    assert_eq!(status.unverified_partitions, 64);
 }
 
-/// A node notices that it has lost memory while it takes over a view by which it owns nothing any more. It doubted what it had owned
-/// before, and as nobody compares that with it, for ever.
+/// Regression test: a node detected data loss while installing a view in which it owns nothing. Its
+/// former partitions stayed unverified permanently, because no node compared them with it.
 #[tokio::test(start_paused = true)]
-async fn a_loss_that_is_noticed_while_the_ring_changes() {
-    let mut cluster = Cluster::start(4).await;
+async fn data_loss_during_a_ring_change_leaves_no_unverified_partitions() {
+    let mut cluster = TestCluster::start(4).await;
     let gone = NodeId(4);
     let mut next = View::clone(&cluster.node(gone).view());
     let apply = |view: &View, command| {
         let epoch = Epoch(view.epoch().0 + 1);
-        view.apply(&Entry { epoch, at_ms: 0, command }).expect("it fits")
+        view.apply(&MembershipEntry { epoch, at_ms: 0, command }).expect("the ring change is valid")
     };
-    let plan = Plan::of(&next, &Wish::Leave { node: gone }).expect("three are left");
+    let plan =
+        RebalancePlan::new(&next, &TopologyChange::Leave { node: gone }).expect("three are left");
     next = apply(&next, plan.command());
     let partitions: Vec<_> = next.wanted().keys().copied().collect();
-    next = apply(&next, Command::Begin { partitions });
-    let partitions = next.moves().keys().map(|at| (*at, next.last_changed(*at))).collect();
-    next = apply(&next, Command::Finish { partitions });
-    assert!(next.partitions().all().all(|at| !next.owners(at).contains(gone)));
+    next = apply(&next, MembershipCommand::Begin { partitions });
+    let partitions =
+        next.moves().keys().map(|partition| (*partition, next.last_changed(*partition))).collect();
+    next = apply(&next, MembershipCommand::Finish { partitions });
+    assert!(next.partitions().all().all(|partition| !next.owners(partition).contains(gone)));
 
     cluster.wipe(gone);
-    cluster.begin(gone).await;
+    cluster.boot_in_background(gone).await;
     let node = cluster.node(gone).clone();
-    node.adopt(next, &[], Vec::new()).await.expect("memory");
+    node.adopt(next, &[], Vec::new()).await.expect("the in-memory store does not fail");
     cluster.settle().await;
-    assert_eq!(cluster.status(gone).await.partitions_in_doubt, 0);
+    assert_eq!(cluster.status(gone).await.unverified_partitions, 0);
 }

@@ -1,27 +1,29 @@
 //! Tests of `node/src/storage.rs`.
 
 use atoll_node::storage::{
-    Snapshot, Space, Store, Write, engine::EngineStore, memory::MemoryStore,
+    Keyspace, RowWrite, Store, StoreSnapshot, engine::EngineStore, memory::MemoryStore,
 };
 use bytes::Bytes;
 
-fn write(row: &'static str, value: Option<&'static str>) -> Write {
+fn write(row: &'static str, value: Option<&'static str>) -> RowWrite {
     let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
-    Write { space: Space::Data, row: bytes(row), value: value.map(bytes) }
+    RowWrite { space: Keyspace::Data, row: bytes(row), value: value.map(bytes) }
 }
 
 fn rows(store: &dyn Store, prefix: &str, after: Option<&str>, limit: usize) -> Vec<String> {
     let after = after.map(str::as_bytes);
-    let rows = store.scan(Space::Data, prefix.as_bytes(), after, limit).expect("it works");
+    let rows = store
+        .scan(Keyspace::Data, prefix.as_bytes(), after, limit)
+        .expect("the store operation succeeds");
     let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).expect("text");
     rows.into_iter().map(|(row, value)| text(row) + "=" + &text(value)).collect()
 }
 
-/// What the writer relies on, for each store: a batch may name a row several times and the last word counts, because
-/// a group of writes becomes one batch; rows come in order, page by page, and spaces do not run into each other.
+/// Writes batches that exercise what the commit queue relies on in each store: the last write to a
+/// row in a batch wins, scans return rows in order and by page, and keyspaces are separate.
 fn fill(store: &dyn Store) {
     let first = [write("a", Some("1")), write("b", Some("1")), write("b/1", Some("2"))];
-    store.apply(&first).expect("it works");
+    store.apply(&first).expect("the store operation succeeds");
     let again = [
         write("a", Some("2")),
         write("a", Some("3")),
@@ -29,33 +31,33 @@ fn fill(store: &dyn Store) {
         write("b", Some("4")),
         write("c", Some("5")),
         write("c", None),
-        Write { space: Space::Hints, ..write("d", Some("elsewhere")) },
+        RowWrite { space: Keyspace::Hints, ..write("d", Some("elsewhere")) },
     ];
-    store.apply(&again).expect("it works");
-    store.sync().expect("it works");
+    store.apply(&again).expect("the store operation succeeds");
+    store.sync().expect("the store operation succeeds");
 }
 
-/// A snapshot shows neither what was written after it nor that something was removed.
+/// Checks that a snapshot is unaffected by later writes and deletes.
 fn check_snapshot(store: &dyn Store) {
-    let seen = |snapshot: &dyn Snapshot, after: Option<&str>| -> Vec<String> {
-        let rows = snapshot.rows_after(Space::Data, after.map(str::as_bytes));
-        rows.map(|row| format!("{:?}", row.expect("it works"))).collect()
+    let rows_of = |snapshot: &dyn StoreSnapshot, after: Option<&str>| -> Vec<String> {
+        let rows = snapshot.rows_after(Keyspace::Data, after.map(str::as_bytes));
+        rows.map(|row| format!("{:?}", row.expect("the store operation succeeds"))).collect()
     };
     let snapshot = store.snapshot();
-    let before = seen(&*snapshot, None);
+    let before = rows_of(&*snapshot, None);
     assert_eq!(before.len(), 3);
     let writes = [write("a", Some("changed")), write("b", None), write("z", Some("new"))];
-    store.apply(&writes).expect("it works");
-    store.sync().expect("it works");
-    assert_eq!(seen(&*snapshot, None), before);
-    assert_eq!(seen(&*snapshot, Some("a")), before[1..]);
-    assert_ne!(seen(&*store.snapshot(), None), before);
+    store.apply(&writes).expect("the store operation succeeds");
+    store.sync().expect("the store operation succeeds");
+    assert_eq!(rows_of(&*snapshot, None), before);
+    assert_eq!(rows_of(&*snapshot, Some("a")), before[1..]);
+    assert_ne!(rows_of(&*store.snapshot(), None), before);
 }
 
-/// The numbers under which spaces stand in a backup.
+/// Backups identify keyspaces by these numbers.
 #[test]
 fn spaces_keep_their_numbers() {
-    let names = Space::ALL.map(|space| (space as u8, format!("{space:?}")));
+    let names = Keyspace::ALL.map(|space| (space as u8, format!("{space:?}")));
     let expected = ["Data", "Hints", "Meta", "Digests", "Quarantine", "Mirror"];
     assert_eq!(names, [0, 1, 2, 3, 4, 5].map(|number| (number, expected[number as usize].into())));
 }
@@ -65,9 +67,12 @@ fn check(store: &dyn Store) {
     assert_eq!(rows(store, "b", None, 9), ["b=4", "b/1=2"]);
     assert_eq!(rows(store, "b", Some("b"), 9), ["b/1=2"]);
     assert_eq!(rows(store, "", None, 2), ["a=3", "b=4"]);
-    assert_eq!(store.get(Space::Data, b"a").expect("it works").as_deref(), Some(&b"3"[..]));
-    assert_eq!(store.get(Space::Data, b"c").expect("it works"), None);
-    assert_eq!(store.get(Space::Data, b"d").expect("it works"), None);
+    assert_eq!(
+        store.get(Keyspace::Data, b"a").expect("the store operation succeeds").as_deref(),
+        Some(&b"3"[..])
+    );
+    assert_eq!(store.get(Keyspace::Data, b"c").expect("the store operation succeeds"), None);
+    assert_eq!(store.get(Keyspace::Data, b"d").expect("the store operation succeeds"), None);
 }
 
 #[test]
@@ -80,7 +85,7 @@ fn both_stores_behave_alike() {
     check_snapshot(&memory);
 
     let temporary = tempfile::tempdir().expect("a directory");
-    let disk = EngineStore::open(temporary.path()).expect("new");
+    let disk = EngineStore::open(temporary.path()).expect("the store opens");
     fill(&disk);
     check(&disk);
     drop(disk);
@@ -89,11 +94,11 @@ fn both_stores_behave_alike() {
     check_snapshot(&again);
 }
 
-/// A real disk tells how much is free, as `df` would: not more than there is, and not nothing.
+/// The free space is positive and at most the total.
 #[test]
-fn a_real_disk_tells_its_room() {
+fn engine_store_reports_its_free_space() {
     let temporary = tempfile::tempdir().expect("a directory");
-    let disk = EngineStore::open(temporary.path()).expect("new");
-    let room = disk.room().expect("the system tells");
-    assert!(room.free_bytes > 0 && room.free_bytes <= room.total_bytes, "{room:?}");
+    let disk = EngineStore::open(temporary.path()).expect("the store opens");
+    let space = disk.capacity().expect("the OS reports the free space");
+    assert!(space.free_bytes > 0 && space.free_bytes <= space.total_bytes, "{space:?}");
 }

@@ -6,65 +6,64 @@ use std::{
     path::Path,
 };
 
-use atoll_node::storage::directory::{Directory, DirectoryError};
+use atoll_node::storage::directory::{DataDirectory, DirectoryError};
 use atoll_ring::{ClusterId, NodeId};
 
-fn open(path: &Path, node: u32, first: bool) -> Result<Directory, DirectoryError> {
-    let directory = Directory::open(path, ClusterId([1; 16]), NodeId(node), first)?;
-    directory.settle()?;
+fn open(path: &Path, node: u32, first: bool) -> Result<DataDirectory, DirectoryError> {
+    let directory = DataDirectory::open(path, ClusterId([1; 16]), NodeId(node), first)?;
+    directory.commit_identity()?;
     Ok(directory)
 }
 
-/// Values and the store's journal are nobody else's business. A directory that somebody has made beforehand keeps what its
-/// group may do.
+/// A directory that already exists keeps its group permissions.
 #[test]
 fn other_users_cannot_look_into_a_data_directory() {
     let temporary = tempfile::tempdir().expect("a directory");
     let mode_of = |path: &Path| {
         drop(open(path, 1, true).expect("empty"));
-        fs::metadata(path).expect("it is there").permissions().mode() & 0o777
+        fs::metadata(path).expect("it exists").permissions().mode() & 0o777
     };
     assert_eq!(mode_of(&temporary.path().join("new/data")), 0o700);
     let made = temporary.path().join("made");
-    fs::create_dir(&made).expect("ours");
-    fs::set_permissions(&made, Permissions::from_mode(0o755)).expect("ours");
+    fs::create_dir(&made).expect("test file I/O succeeds");
+    fs::set_permissions(&made, Permissions::from_mode(0o755)).expect("test file I/O succeeds");
     assert_eq!(mode_of(&made), 0o750);
 }
 
-/// Whatever was cut short before it was settled can be repeated, with the word that the directory is new or without.
+/// This holds with and without `--first-start`.
 #[test]
-fn a_start_that_was_cut_short_can_be_repeated() {
+fn interrupted_start_can_be_repeated() {
     for first in [true, false] {
         let temporary = tempfile::tempdir().expect("a directory");
         let path = temporary.path();
         let cluster = ClusterId([1; 16]);
-        let cut_short = Directory::open(path, cluster, NodeId(1), first).expect("empty");
-        fs::create_dir(cut_short.store()).expect("ours");
-        fs::write(cut_short.store().join("half"), "made").expect("ours");
-        fs::write(path.join("identity.new"), "for").expect("ours");
-        cut_short.mark().expect("ours").set(5);
+        let cut_short = DataDirectory::open(path, cluster, NodeId(1), first).expect("empty");
+        fs::create_dir(cut_short.store()).expect("test file I/O succeeds");
+        fs::write(cut_short.store().join("half"), "made").expect("test file I/O succeeds");
+        fs::write(path.join("identity.new"), "for").expect("test file I/O succeeds");
+        cut_short.mark().expect("test file I/O succeeds").set(5);
         drop(cut_short);
         let again = open(path, 1, first).expect("again");
         assert_eq!(again.is_new(), first);
         assert_eq!(again.lost().is_some(), !first);
         assert!(!again.store().exists());
-        assert_eq!(again.mark().expect("ours").read(), 0);
-        fs::create_dir(again.store()).expect("ours");
-        fs::write(again.store().join("whole"), "store").expect("ours");
+        assert_eq!(again.mark().expect("test file I/O succeeds").read(), 0);
+        fs::create_dir(again.store()).expect("test file I/O succeeds");
+        fs::write(again.store().join("whole"), "store").expect("test file I/O succeeds");
         drop(again);
-        assert_eq!(open(path, 1, false).expect("settled").lost(), None);
+        assert_eq!(open(path, 1, false).expect("the directory is initialized").lost(), None);
     }
 }
 
-/// A restore of a whole cluster that was interrupted left nodes that started empty, and a cluster that had never heard of its
-/// keys. Now they do not start before it has ended.
+/// Regression test: after an interrupted restore of an entire cluster, the nodes started empty and
+/// the cluster had lost its keys.
 #[test]
 fn no_node_starts_in_the_middle_of_a_restore() {
     let temporary = tempfile::tempdir().expect("a directory");
     let path = temporary.path().join("data");
     let cluster = ClusterId([1; 16]);
-    let serve = || Directory::open_to_serve(&path, cluster, NodeId(1), false);
-    Directory::expect_data(&path).expect("writable");
+    let serve = || DataDirectory::open_to_serve(&path, cluster, NodeId(1), false);
+    DataDirectory::mark_restoring(&path).expect("writable");
     for _ in 0..2 {
         assert!(matches!(serve(), Err(DirectoryError::HalfRestored { .. })));
     }
@@ -72,17 +71,18 @@ fn no_node_starts_in_the_middle_of_a_restore() {
     serve().expect("it may start");
 }
 
-/// A node that was started while its restore ended looked first, waited for the lock, and set aside what had come meanwhile.
+/// Regression test: a node that started as its restore finished inspected the directory, waited for
+/// the lock, and then set aside the data restored in the meantime.
 #[test]
-fn whoever_waits_for_a_directory_finds_what_was_written_meanwhile() {
+fn directory_is_inspected_only_after_its_lock_is_acquired() {
     let temporary = tempfile::tempdir().expect("a directory");
     let path = temporary.path();
-    let restore = Directory::open(path, ClusterId([1; 16]), NodeId(1), true).expect("empty");
+    let restore = DataDirectory::open(path, ClusterId([1; 16]), NodeId(1), true).expect("empty");
     let node = std::thread::scope(|threads| {
         let node = threads.spawn(|| open(path, 1, false));
-        fs::create_dir(restore.store()).expect("ours");
-        fs::write(restore.store().join("rows"), "restored").expect("ours");
-        restore.settle().expect("writable");
+        fs::create_dir(restore.store()).expect("test file I/O succeeds");
+        fs::write(restore.store().join("rows"), "restored").expect("test file I/O succeeds");
+        restore.commit_identity().expect("writable");
         drop(restore);
         node.join().expect("it does not panic")
     });
@@ -90,12 +90,14 @@ fn whoever_waits_for_a_directory_finds_what_was_written_meanwhile() {
     assert!(path.join("store/rows").exists());
 }
 
-/// An empty directory is new only if somebody says so; otherwise what was in it is lost. That can be said once.
+/// An empty directory counts as new only on an explicit first start, which applies once. Otherwise
+/// its data is considered lost.
 #[test]
 fn an_empty_directory_is_new_or_lost() {
     let temporary = tempfile::tempdir().expect("a directory");
     let path = temporary.path().join("data");
-    let directory = Directory::open(&path, ClusterId([1; 16]), NodeId(1), false).expect("empty");
+    let directory =
+        DataDirectory::open(&path, ClusterId([1; 16]), NodeId(1), false).expect("empty");
     assert!(directory.lost().is_some_and(|lost| lost.contains("is empty")));
     drop(directory);
     let directory = open(&path, 1, true).expect("first");
@@ -106,40 +108,40 @@ fn an_empty_directory_is_new_or_lost() {
     assert!(directory.lost().is_some_and(|lost| lost.contains("no data")));
 }
 
-/// A store without an identity was somebody's: it is set aside, as often as that happens, and never removed.
+/// Such a store may contain data, so it is renamed each time and never deleted.
 #[test]
 fn a_store_without_an_identity_is_set_aside() {
     let temporary = tempfile::tempdir().expect("a directory");
     let path = temporary.path();
     for number in 1..=3 {
-        drop(open(path, 1, true).expect("ours"));
-        fs::create_dir_all(path.join("store")).expect("ours");
-        fs::write(path.join("store/full"), number.to_string()).expect("ours");
-        fs::remove_file(path.join("identity")).expect("there");
+        drop(open(path, 1, true).expect("test file I/O succeeds"));
+        fs::create_dir_all(path.join("store")).expect("test file I/O succeeds");
+        fs::write(path.join("store/full"), number.to_string()).expect("test file I/O succeeds");
+        fs::remove_file(path.join("identity")).expect("the file exists");
         drop(open(path, 1, false).expect("lost"));
         let aside = path.join(format!("store.aside-{number}/full"));
         assert_eq!(fs::read_to_string(aside).expect("set aside"), number.to_string());
     }
 }
 
-/// A copy knows where it comes from until it is settled at its new place. Nothing is missing from it, as far as one sees
-/// from here.
+/// A copied directory reports its origin until it has been opened and synced at its new location.
+/// It is not reported as having lost data.
 #[test]
-fn a_copy_knows_that_it_is_one() {
+fn copied_directory_reports_its_origin() {
     let temporary = tempfile::tempdir().expect("a directory");
     let (original, copy) = (temporary.path().join("original"), temporary.path().join("copy"));
     drop(open(&original, 1, true).expect("first"));
-    for folder in [&original, &copy] {
-        fs::create_dir_all(folder.join("store")).expect("ours");
-        fs::write(folder.join("store/full"), "data").expect("ours");
+    for dir in [&original, &copy] {
+        fs::create_dir_all(dir.join("store")).expect("test file I/O succeeds");
+        fs::write(dir.join("store/full"), "data").expect("test file I/O succeeds");
     }
-    fs::copy(original.join("identity"), copy.join("identity")).expect("ours");
-    let opened = Directory::open(&copy, ClusterId([1; 16]), NodeId(1), false).expect("a copy");
+    fs::copy(original.join("identity"), copy.join("identity")).expect("test file I/O succeeds");
+    let opened = DataDirectory::open(&copy, ClusterId([1; 16]), NodeId(1), false).expect("a copy");
     assert_eq!(opened.lost(), None);
     assert!(opened.copied_from().is_some_and(|from| from.ends_with("original")));
     drop(opened);
     assert!(open(&copy, 1, false).expect("still a copy").copied_from().is_some());
-    assert!(open(&copy, 1, false).expect("settled").copied_from().is_none());
+    assert!(open(&copy, 1, false).expect("the directory is initialized").copied_from().is_none());
     assert!(open(&original, 1, false).expect("untouched").copied_from().is_none());
 }
 
@@ -148,17 +150,17 @@ fn flipped_bit_in_an_identity_file_is_repaired_from_the_other_copy() {
     let temporary = tempfile::tempdir().expect("a directory");
     let path = temporary.path();
     drop(open(path, 1, true).expect("first"));
-    fs::create_dir(path.join("store")).expect("ours");
-    fs::write(path.join("store/full"), "data").expect("ours");
-    let good = fs::read(path.join("identity")).expect("there");
+    fs::create_dir(path.join("store")).expect("test file I/O succeeds");
+    fs::write(path.join("store/full"), "data").expect("test file I/O succeeds");
+    let good = fs::read(path.join("identity")).expect("the file exists");
     for at in 0..good.len() {
         let file = path.join(if at % 5 == 0 { "identity.copy" } else { "identity" });
         let mut flipped = good.clone();
         flipped[at] ^= 1 << (at % 8);
-        fs::write(&file, flipped).expect("ours");
+        fs::write(&file, flipped).expect("test file I/O succeeds");
         let directory = open(path, 1, false).expect("one copy is intact");
         assert_eq!((directory.lost(), directory.copied_from()), (None, None), "byte {at}");
-        assert_eq!(fs::read(&file).expect("there"), good, "byte {at}");
+        assert_eq!(fs::read(&file).expect("the file exists"), good, "byte {at}");
     }
 }
 
@@ -172,13 +174,13 @@ fn two_processes_cannot_share_a_directory() {
 }
 
 #[test]
-fn another_format_node_or_content_is_refused() {
+fn directory_with_another_format_node_or_content_is_rejected() {
     let temporary = tempfile::tempdir().expect("a directory");
     let path = temporary.path();
     drop(open(path, 1, true).expect("first"));
     assert!(matches!(open(path, 2, false), Err(DirectoryError::OtherNode { .. })));
-    let text = fs::read_to_string(path.join("identity")).expect("there");
-    fs::remove_file(path.join("identity.copy")).expect("there");
+    let text = fs::read_to_string(path.join("identity")).expect("the file exists");
+    fs::remove_file(path.join("identity.copy")).expect("the file exists");
     fs::write(path.join("identity"), text.replace("format = 6", "format = 7")).expect("write");
     let Err(error) = open(path, 1, false) else { panic!("format 7 was accepted") };
     assert!(error.to_string().contains("data format 7"), "{error}");

@@ -3,9 +3,9 @@
 use atoll_node::storage::meta::{open, open_number, write_number};
 use bytes::Bytes;
 
-/// Every flipped bit is noticed, and so is every cut and another row's name.
+/// Covers every flipped bit, every truncation, and a value stored under the wrong row key.
 #[test]
-fn no_damage_goes_unnoticed() {
+fn every_corruption_of_a_metadata_row_is_detected() {
     let row = Bytes::from_static(b"lease/1");
     let sealed = write_number(row.clone(), 65_536).value.expect("a value");
     assert_eq!(open_number(&row, &sealed), Ok(65_536));

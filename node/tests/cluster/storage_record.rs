@@ -1,30 +1,34 @@
 //! Tests of `node/src/storage/record.rs`.
 
-use atoll_antientropy::{Actor, Context, DotNote, Event, State};
+use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent, DotNote};
 use atoll_node::storage::{
-    record::{Damaged, Note, Record},
-    summary::Summary,
+    record::{CorruptRecord, LocalNote, StoredRecord},
+    summary::RecordSummary,
 };
 use atoll_paxos::Ballot;
 use atoll_ring::{Epoch, NodeId};
 use bytes::Bytes;
 
-fn sample() -> (Note, State) {
+fn sample() -> (LocalNote, CrdtState) {
     let actor = Actor { node: 1, incarnation: 0 };
-    let event = Event::alone(actor, 5);
+    let event = DotEvent::single(actor, 5);
     let note = DotNote { actor, last: 5, unclean_starts: 1, role_changes: 0 };
-    (Note::Dot(note), State::put(&Context::new(), event, Bytes::from_static(b"value")))
+    (
+        LocalNote::Dot(note),
+        CrdtState::put(&CausalContext::new(), event, Bytes::from_static(b"value")),
+    )
 }
 
 #[test]
-fn what_goes_in_comes_out() {
+fn record_round_trips_through_encoding() {
     let (note, state) = sample();
-    let (era, node) = (Epoch(300), NodeId(7));
-    let promise = Note::Promise(Ballot { era, round: 2, node, start: u64::MAX - 1 });
+    let (partition_epoch, node) = (Epoch(300), NodeId(7));
+    let promise =
+        LocalNote::Promise(Ballot { partition_epoch, round: 2, node, start: u64::MAX - 1 });
     for note in [None, Some(note), Some(promise)] {
-        let sealed = Record::of(b"row", note.as_ref(), &state);
-        let record = Record::decode(b"row", &sealed.value).expect("untouched");
-        assert_eq!(record.summary(), Summary::of(&state));
+        let sealed = StoredRecord::build(b"row", note.as_ref(), &state);
+        let record = StoredRecord::decode(b"row", &sealed.value).expect("untouched");
+        assert_eq!(record.summary(), RecordSummary::from_state(&state));
         assert_eq!((record.summary(), record.bytes.len()), (sealed.summary, sealed.bytes));
         assert_eq!(record.note, note);
         assert_eq!(record.bytes, state.encode());
@@ -32,20 +36,20 @@ fn what_goes_in_comes_out() {
     }
 }
 
-/// Every single flipped bit is noticed, and so is every cut and another row's name.
+/// Covers every flipped bit, every truncation, and a value stored under the wrong row key.
 #[test]
-fn no_damage_goes_unnoticed() {
+fn every_corruption_of_a_record_is_detected() {
     let (note, state) = sample();
-    let value = Record::encode(b"row", Some(&note), &state.encode());
+    let value = StoredRecord::encode(b"row", Some(&note), &state.encode());
     for bit in 0..value.len() * 8 {
         let mut bytes = value.to_vec();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        assert_eq!(Record::decode(b"row", &bytes.into()), Err(Damaged), "bit {bit}");
+        assert_eq!(StoredRecord::decode(b"row", &bytes.into()), Err(CorruptRecord), "bit {bit}");
     }
     for length in 0..value.len() {
-        assert_eq!(Record::decode(b"row", &value.slice(..length)), Err(Damaged));
+        assert_eq!(StoredRecord::decode(b"row", &value.slice(..length)), Err(CorruptRecord));
     }
-    assert_eq!(Record::decode(b"other", &value), Err(Damaged));
-    let nonsense = Record::encode(b"row", None, b"no state");
-    assert_eq!(Record::decode(b"row", &nonsense), Err(Damaged));
+    assert_eq!(StoredRecord::decode(b"other", &value), Err(CorruptRecord));
+    let invalid = StoredRecord::encode(b"row", None, b"no state");
+    assert_eq!(StoredRecord::decode(b"row", &invalid), Err(CorruptRecord));
 }

@@ -2,14 +2,15 @@
 
 use atoll_antientropy::Actor;
 use atoll_node::storage::rows::{
-    CLEAN, INCARNATION, LOST, SCRUB, SEQUENCE, UNCLEAN_STARTS, VIEW, bucket, bucket_and_key, data,
-    doubt, is_of_any_life, lease, leases_of, partition_of_lease, passed, peer,
+    CLEAN, INCARNATION, LOST, SCRUB, SEQUENCE, UNCLEAN_STARTS, VIEW, belongs_in_backup, bucket,
+    bucket_and_key, data, history_entry, partition_of_reservation, peer, reservation,
+    reservations_prefix, unverified,
 };
 use atoll_ring::{Epoch, NodeId, Partition, Token};
 use atoll_wire::BucketId;
 use bytes::Bytes;
 
-/// A partition's rows lie together and in token order, whatever the keys are.
+/// A partition's rows are contiguous and in token order, regardless of their keys.
 #[test]
 fn rows_sort_by_partition_then_token() {
     let bucket = BucketId([7; 16]);
@@ -20,22 +21,25 @@ fn rows_sort_by_partition_then_token() {
     assert_eq!(bucket_and_key(&b), Some((bucket, Bytes::from_static(b"a"))));
 }
 
-/// Rows that speak of one life would let a restored node give out its dots, or its vote, a second time.
+/// Rows of one incarnation would let a restored node reuse its dots or vote twice.
 #[test]
-fn what_belongs_into_a_backup() {
+fn backup_excludes_incarnation_specific_rows() {
     let actor = Actor { node: 3, incarnation: 9 };
-    let kept = [bucket(BucketId([1; 16])), passed(Epoch(2)), doubt(Partition(1))];
-    assert!(kept.iter().all(|row| is_of_any_life(row)));
-    assert!(is_of_any_life(VIEW));
-    let left = [SEQUENCE, INCARNATION, LOST, SCRUB, UNCLEAN_STARTS, CLEAN, b"raft/vote"];
-    assert!(left.iter().all(|row| !is_of_any_life(row)));
-    assert!(!is_of_any_life(&lease(actor, Partition(1))) && !is_of_any_life(&peer(NodeId(1))));
+    let included = [bucket(BucketId([1; 16])), history_entry(Epoch(2)), unverified(Partition(1))];
+    assert!(included.iter().all(|row| belongs_in_backup(row)));
+    assert!(belongs_in_backup(VIEW));
+    let excluded = [SEQUENCE, INCARNATION, LOST, SCRUB, UNCLEAN_STARTS, CLEAN, b"raft/vote"];
+    assert!(excluded.iter().all(|row| !belongs_in_backup(row)));
+    assert!(
+        !belongs_in_backup(&reservation(actor, Partition(1)))
+            && !belongs_in_backup(&peer(NodeId(1)))
+    );
 }
 
 #[test]
 fn a_lease_row_names_its_partition() {
     let actor = Actor { node: 3, incarnation: 9 };
-    let row = lease(actor, Partition(515));
-    assert!(row.starts_with(&leases_of(actor)));
-    assert_eq!(partition_of_lease(&row), Some(Partition(515)));
+    let row = reservation(actor, Partition(515));
+    assert!(row.starts_with(&reservations_prefix(actor)));
+    assert_eq!(partition_of_reservation(&row), Some(Partition(515)));
 }

@@ -1,89 +1,96 @@
-//! Strong keys: as if there were one copy, whoever is asked and whatever fails.
+//! Strong keys are linearizable through any node and under any failure.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use atoll_antientropy::{Increment, Kind, Operation, Reading};
-use atoll_node::storage::Space;
-use atoll_paxos::Condition;
-use atoll_ring::{Command, NodeId, QuorumRequest};
+use atoll_antientropy::{Increment, Kind, Operation, ReadValue};
+use atoll_node::storage::Keyspace;
+use atoll_paxos::ChangeCondition;
+use atoll_ring::{MembershipCommand, NodeId, QuorumRequest};
 use atoll_wire::{
-    Effect, ErrorCode, Failure, Get, Promise, Repair, RepairRun, Reply, Request, Stored, Write,
+    ErrorCode, Failure, GetRequest, Guarantee, ReadRepairMode, RepairRun, Reply, Request,
+    WriteEffect, WriteRequest, WriteResponse,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::{
-    bucket::Bucket,
-    cluster::{Cluster, DEFAULT},
-    rebalance::Ring,
+    bucket::TestBucket,
+    cluster::{DEFAULT, TestCluster},
+    rebalance::RebalanceFixture,
 };
 
+const KEY: &str = "seat";
 pub(crate) const N: [NodeId; 4] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4)];
 
-pub(crate) struct Strong(pub(crate) Bucket);
+pub(crate) struct StrongBucket(pub(crate) TestBucket);
 
-/// A change, and what must be so.
+/// A change and its condition.
 #[derive(Clone)]
-pub(crate) struct Wanted {
+pub(crate) struct StrongChange {
     operation: Operation,
-    condition: Condition,
-    /// The number of an operation that is repeated, and what its client had heard.
-    again: Option<(u128, Bytes)>,
+    condition: ChangeCondition,
+    /// For a retry: the operation ID and the client's original context.
+    retry_of: Option<(u128, Bytes)>,
 }
 
-pub(crate) fn put(value: &str) -> Wanted {
+pub(crate) fn put(value: &str) -> StrongChange {
     let value = Bytes::copy_from_slice(value.as_bytes());
-    wanted(Operation::Put { value, expires_ms: None })
+    unconditional(Operation::Put { value, expires_ms: None })
 }
 
-pub(crate) fn add(number: i64) -> Wanted {
-    wanted(Operation::Increment(Increment::Once(number)))
+pub(crate) fn add(number: i64) -> StrongChange {
+    unconditional(Operation::Increment(Increment::Once(number)))
 }
 
-pub(crate) fn wanted(operation: Operation) -> Wanted {
-    Wanted { operation, condition: Condition::None, again: None }
+pub(crate) fn unconditional(operation: Operation) -> StrongChange {
+    StrongChange { operation, condition: ChangeCondition::None, retry_of: None }
 }
 
-impl Wanted {
-    pub(crate) fn only_if(self, condition: Condition) -> Wanted {
-        Wanted { condition, ..self }
+impl StrongChange {
+    pub(crate) fn only_if(self, condition: ChangeCondition) -> StrongChange {
+        StrongChange { condition, ..self }
     }
 }
 
-impl Strong {
-    pub(crate) async fn create(cluster: &Cluster) -> Strong {
-        Strong(Bucket::create(cluster, Kind::Strong).await)
+impl StrongBucket {
+    pub(crate) async fn create(cluster: &TestCluster) -> StrongBucket {
+        StrongBucket(TestBucket::create(cluster, Kind::Strong).await)
     }
 
     pub(crate) async fn change(
         &self,
         via: NodeId,
         key: &str,
-        wanted: Wanted,
-    ) -> Result<Stored, Failure> {
+        change_request: StrongChange,
+    ) -> Result<WriteResponse, Failure> {
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let (number, context, tried) = match wanted.again {
+        let (number, context, tried) = match change_request.retry_of {
             Some((number, context)) => (number, context, true),
             None => (self.0.client().next_operation(), Bytes::new(), false),
         };
         let quorum = QuorumRequest::default();
-        let write = Write {
-            condition: wanted.condition,
+        let write = WriteRequest {
+            condition: change_request.condition,
             context,
-            tried,
-            ..Write::new(key, quorum, &wanted.operation)
+            is_retry: tried,
+            ..WriteRequest::new(key, quorum, &change_request.operation)
         };
         match self.0.client().call_as(number, via, Request::Write(write), 2000).await? {
             Reply::Written(stored) => Ok(stored),
-            other => panic!("a write was answered with {other:?}"),
+            other => panic!("unexpected reply to a write: {other:?}"),
         }
     }
 
-    /// The revision that a change has made, and the sum if it counted.
-    pub(crate) async fn done(&self, via: NodeId, key: &str, wanted: Wanted) -> (u64, Option<i64>) {
-        let stored = self.change(via, key, wanted).await.expect("a majority is up");
-        let agreed = stored.receipt.agreed.expect("it is strong");
+    /// Applies a change and returns its revision, and the sum if it was an increment.
+    pub(crate) async fn apply(
+        &self,
+        via: NodeId,
+        key: &str,
+        change_request: StrongChange,
+    ) -> (u64, Option<i64>) {
+        let stored = self.change(via, key, change_request).await.expect("a majority is up");
+        let agreed = stored.receipt.consensus.expect("a strong key has an agreement");
         (agreed.revision, agreed.sum)
     }
 
@@ -94,37 +101,50 @@ impl Strong {
     ) -> Result<(u64, Option<String>), Failure> {
         let key = Bytes::copy_from_slice(key.as_bytes());
         let quorum = QuorumRequest::default();
-        let get = Get { key, session: None, quorum, repair: Repair::Async, newer_than: None };
+        let get = GetRequest {
+            key,
+            session: None,
+            quorum,
+            repair: ReadRepairMode::Async,
+            newer_than: None,
+        };
         match self.0.client().call(via, Request::Get(get), 2000).await? {
             Reply::Found(found) => {
-                assert_eq!(found.receipt.promise(), Promise::Linearizable);
-                let reading = Reading::decode(&found.reading).expect("a reading");
-                let Reading::Strong { revision, value } = reading else { panic!("{reading:?}") };
+                assert_eq!(found.receipt.guarantee(), Guarantee::Linearizable);
+                let reading = ReadValue::decode(&found.reading).expect("a reading");
+                let ReadValue::Strong { revision, value } = reading else { panic!("{reading:?}") };
                 let text = |value: Bytes| String::from_utf8(value.to_vec()).expect("text");
                 Ok((revision, value.map(text)))
             }
-            other => panic!("a get was answered with {other:?}"),
+            other => panic!("unexpected reply to a get: {other:?}"),
         }
     }
 
-    /// Waits for something newer than a revision: the new one, the one before it, and the value.
-    async fn newer(
+    /// Waits for a revision after `after_revision`. Returns the new revision, the previous one and
+    /// the value.
+    async fn wait_for_newer(
         &self,
         via: NodeId,
         key: &str,
-        than: u64,
+        after_revision: u64,
     ) -> Result<(u64, u64, Option<String>), ErrorCode> {
         let key = Bytes::copy_from_slice(key.as_bytes());
-        let (quorum, repair) = (QuorumRequest::default(), Repair::Async);
-        let get = Get { key, session: None, quorum, repair, newer_than: Some(than) };
+        let (quorum, repair) = (QuorumRequest::default(), ReadRepairMode::Async);
+        let get =
+            GetRequest { key, session: None, quorum, repair, newer_than: Some(after_revision) };
         let found = match self.0.client().call(via, Request::Get(get), 20_000).await {
             Ok(Reply::Found(found)) => found,
-            Ok(other) => panic!("a get was answered with {other:?}"),
+            Ok(other) => panic!("unexpected reply to a get: {other:?}"),
             Err(failure) => return Err(failure.code),
         };
-        let before = found.receipt.agreed.expect("a strong key").before.expect("it says so");
-        match Reading::decode(&found.reading).expect("a reading") {
-            Reading::Strong { revision, value } => {
+        let before = found
+            .receipt
+            .consensus
+            .expect("a strong key")
+            .previous_revision
+            .expect("the previous revision is set");
+        match ReadValue::decode(&found.reading).expect("a reading") {
+            ReadValue::Strong { revision, value } => {
                 let text = |value: Bytes| String::from_utf8(value.to_vec()).expect("text");
                 Ok((revision, before, value.map(text)))
             }
@@ -138,369 +158,412 @@ impl Strong {
     }
 }
 
-/// Whoever is asked sees the latest value, and each change follows from the one before.
+/// Each change builds on the previous one.
 #[tokio::test(start_paused = true)]
 async fn every_node_sees_the_latest_value() {
-    let cluster = Cluster::start(4).await;
-    let bucket = Strong::create(&cluster).await;
-    assert_eq!(bucket.get(N[0], "seat").await.expect("all are up"), (0, None));
+    let cluster = TestCluster::start(4).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    assert_eq!(bucket.get(N[0], KEY).await.expect("all are up"), (0, None));
     let mut last = 0;
-    for turn in 0..12 {
-        let value = format!("v{turn}");
-        let (revision, _) = bucket.done(N[turn % 4], "seat", put(&value)).await;
-        assert!(revision > last, "revisions rise");
+    for index in 0..12 {
+        let value = format!("v{index}");
+        let (revision, _) = bucket.apply(N[index % 4], KEY, put(&value)).await;
+        assert!(revision > last, "revisions increase");
         last = revision;
         for via in N {
-            assert_eq!(bucket.get(via, "seat").await.expect("up"), (revision, Some(value.clone())));
+            assert_eq!(
+                bucket.get(via, KEY).await.expect("the owners are up"),
+                (revision, Some(value.clone()))
+            );
         }
     }
-    let stored = bucket.change(N[0], "seat", put("again")).await.expect("up");
-    let agreed = stored.receipt.agreed.expect("it is strong");
-    assert_eq!((agreed.before, agreed.round_trips), (Some(last), 1), "the home has not changed");
-    let deleted = bucket.done(N[1], "seat", wanted(Operation::Clear)).await;
-    assert_eq!(bucket.get(N[2], "seat").await.expect("up"), (deleted.0, None));
+    let stored = bucket.change(N[0], KEY, put("again")).await.expect("the owners are up");
+    let agreed = stored.receipt.consensus.expect("a strong key has an agreement");
+    assert_eq!(
+        (agreed.previous_revision, agreed.round_trips),
+        (Some(last), 1),
+        "the proposer is unchanged"
+    );
+    let deleted = bucket.apply(N[1], KEY, unconditional(Operation::Clear)).await;
+    assert_eq!(bucket.get(N[2], KEY).await.expect("the owners are up"), (deleted.0, None));
 }
 
-/// A condition that is not met changes nothing, and says what is there.
 #[tokio::test(start_paused = true)]
-async fn a_condition_decides() {
-    let cluster = Cluster::start(3).await;
-    let bucket = Strong::create(&cluster).await;
-    let (first, _) = bucket.done(N[0], "seat", put("ann").only_if(Condition::Absent)).await;
-    let refused = |wanted: Wanted| async {
-        let failure = bucket.change(N[1], "seat", wanted).await.expect_err("it is taken");
+async fn unmet_condition_changes_nothing_and_returns_the_revision() {
+    let cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let (first, _) = bucket.apply(N[0], KEY, put("ann").only_if(ChangeCondition::Absent)).await;
+    let refused = |change_request: StrongChange| async {
+        let failure = bucket.change(N[1], KEY, change_request).await.expect_err("it is taken");
         assert_eq!(
             (failure.code, failure.effect),
-            (ErrorCode::ConditionNotMet, Effect::NotApplied)
+            (ErrorCode::ConditionNotMet, WriteEffect::NotApplied)
         );
-        failure.receipt.and_then(|receipt| receipt.agreed).expect("it is strong").revision
+        failure
+            .receipt
+            .and_then(|receipt| receipt.consensus)
+            .expect("a strong key has an agreement")
+            .revision
     };
-    assert_eq!(refused(put("ben").only_if(Condition::Absent)).await, first);
-    assert_eq!(refused(put("ben").only_if(Condition::Revision(first + 1))).await, first);
-    assert_eq!(refused(put("ben").only_if(Condition::value(b"carl"))).await, first);
-    let (second, _) = bucket.done(N[2], "seat", put("ben").only_if(Condition::value(b"ann"))).await;
+    assert_eq!(refused(put("ben").only_if(ChangeCondition::Absent)).await, first);
+    assert_eq!(refused(put("ben").only_if(ChangeCondition::Revision(first + 1))).await, first);
+    assert_eq!(refused(put("ben").only_if(ChangeCondition::value(b"carl"))).await, first);
+    let (second, _) =
+        bucket.apply(N[2], KEY, put("ben").only_if(ChangeCondition::value(b"ann"))).await;
     let (third, _) =
-        bucket.done(N[2], "seat", put("carl").only_if(Condition::Revision(second))).await;
-    assert_eq!(bucket.get(N[0], "seat").await.expect("up"), (third, Some("carl".into())));
+        bucket.apply(N[2], KEY, put("carl").only_if(ChangeCondition::Revision(second))).await;
+    assert_eq!(
+        bucket.get(N[0], KEY).await.expect("the owners are up"),
+        (third, Some("carl".into()))
+    );
 }
 
-/// Many clients at all nodes count at the same time: each number comes once, and none is left out. What is repeated counts once.
+/// Concurrent increments through all nodes return each number exactly once, and a retry counts
+/// once.
 #[tokio::test(start_paused = true)]
-async fn numbers_come_once() {
-    let cluster = Cluster::start(4).await;
-    let bucket = Strong::create(&cluster).await;
-    let counting = (0..100).map(|turn| bucket.done(N[turn % 4], "next", add(1)));
+async fn concurrent_increments_return_distinct_consecutive_numbers() {
+    let cluster = TestCluster::start(4).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let counting = (0..100).map(|index| bucket.apply(N[index % 4], "next", add(1)));
     let numbers: BTreeSet<i64> =
         join_all(counting).await.into_iter().filter_map(|(_, sum)| sum).collect();
     assert_eq!(numbers, (1..=100).collect());
 
-    let first = bucket.change(N[0], "next", add(1)).await.expect("up");
+    let first = bucket.change(N[0], "next", add(1)).await.expect("the owners are up");
     let number = bucket.0.client().next_operation();
-    let again = Wanted { again: Some((number, first.context)), ..add(10) };
+    let retry = StrongChange { retry_of: Some((number, first.context)), ..add(10) };
     for via in [N[0], N[3], N[1], N[2]] {
-        assert_eq!(bucket.done(via, "next", again.clone()).await.1, Some(111));
+        assert_eq!(bucket.apply(via, "next", retry.clone()).await.1, Some(111));
     }
     bucket.assert_is(N[1], "next", "111").await;
-    let other = Wanted { again: again.again.clone(), ..add(9) };
+    let other = StrongChange { retry_of: retry.retry_of.clone(), ..add(9) };
     let failure = bucket.change(N[2], "next", other).await.expect_err("the number is used");
     assert_eq!(failure.code, ErrorCode::BadOperation, "{failure}");
-    let apples = bucket.done(N[0], "text", put("apples")).await;
+    let apples = bucket.apply(N[0], "text", put("apples")).await;
     let failure = bucket.change(N[1], "text", add(1)).await.expect_err("no number");
     assert_eq!(failure.code, ErrorCode::NotANumber);
-    assert_eq!(bucket.get(N[1], "text").await.expect("up").0, apples.0);
+    assert_eq!(bucket.get(N[1], "text").await.expect("the owners are up").0, apples.0);
 }
 
-/// With one of three owners gone it goes on; with two gone nothing is done, and the error says who is missing.
+/// With one of three owners down, requests succeed. With two down they have no effect, and the
+/// error names the missing owners.
 #[tokio::test(start_paused = true)]
-async fn more_than_half_of_the_owners_are_needed() {
-    let mut cluster = Cluster::start(4).await;
-    let bucket = Strong::create(&cluster).await;
-    let owners = bucket.0.owners("seat");
-    let other = *N.iter().find(|node| !owners.contains(node)).expect("one owns nothing of it");
-    bucket.done(other, "seat", put("ann")).await;
+async fn strong_key_needs_a_majority_of_its_owners() {
+    let mut cluster = TestCluster::start(4).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let owners = bucket.0.owners(KEY);
+    let other = *N.iter().find(|node| !owners.contains(node)).expect("one node is not an owner");
+    bucket.apply(other, KEY, put("ann")).await;
     cluster.crash(owners[0]);
     cluster.settle().await;
-    bucket.done(other, "seat", put("ben")).await;
-    bucket.assert_is(owners[2], "seat", "ben").await;
+    bucket.apply(other, KEY, put("ben")).await;
+    bucket.assert_is(owners[2], KEY, "ben").await;
     cluster.crash(owners[1]);
     cluster.settle().await;
     for via in [other, owners[2]] {
-        let failure = bucket.change(via, "seat", put("carl")).await.expect_err("no majority");
+        let failure = bucket.change(via, KEY, put("carl")).await.expect_err("no majority");
         assert_eq!(
             (failure.code, failure.effect),
-            (ErrorCode::WriteQuorumNotMet, Effect::NotApplied),
+            (ErrorCode::WriteQuorumNotMet, WriteEffect::NotApplied),
             "{failure}"
         );
         assert!(failure.detail.contains(&format!("{}: down", owners[1])), "{failure}");
-        let failure = bucket.get(via, "seat").await.expect_err("no majority");
+        let failure = bucket.get(via, KEY).await.expect_err("no majority");
         assert_eq!(failure.code, ErrorCode::ReadQuorumNotMet, "{failure}");
     }
     cluster.boot_all(&owners[..2]).await;
     cluster.settle().await;
-    bucket.assert_is(other, "seat", "ben").await;
-    let (revision, _) = bucket.done(other, "seat", put("carl")).await;
-    assert_eq!(bucket.get(owners[0], "seat").await.expect("up").0, revision);
+    bucket.assert_is(other, KEY, "ben").await;
+    let (revision, _) = bucket.apply(other, KEY, put("carl")).await;
+    assert_eq!(bucket.get(owners[0], KEY).await.expect("the owners are up").0, revision);
 }
 
-/// Whatever was acknowledged is there after all have lost power.
 #[tokio::test(start_paused = true)]
-async fn what_was_agreed_on_survives_a_power_loss() {
-    let mut cluster = Cluster::start(3).await;
-    let bucket = Strong::create(&cluster).await;
+async fn acknowledged_strong_write_survives_a_power_loss_of_all_nodes() {
+    let mut cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
     for round in 0..5 {
         let value = format!("v{round}");
-        let (revision, _) = bucket.done(N[round % 3], "seat", put(&value)).await;
+        let (revision, _) = bucket.apply(N[round % 3], KEY, put(&value)).await;
         cluster.crash_all(&N[..3]);
         cluster.boot_all(&N[..3]).await;
         cluster.settle().await;
-        assert_eq!(bucket.get(N[0], "seat").await.expect("up"), (revision, Some(value)));
+        assert_eq!(
+            bucket.get(N[0], KEY).await.expect("the owners are up"),
+            (revision, Some(value))
+        );
     }
 }
 
-/// An owner that was away is brought what it has missed, without anybody reading or writing.
+/// No reads or writes are needed.
 #[tokio::test(start_paused = true)]
 async fn an_owner_that_was_away_is_repaired() {
-    let mut cluster = Cluster::start(3).await;
-    let bucket = Strong::create(&cluster).await;
-    cluster.release_exchange();
-    bucket.done(N[0], "seat", put("ann")).await;
+    let mut cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    cluster.enable_anti_entropy();
+    bucket.apply(N[0], KEY, put("ann")).await;
     cluster.crash(N[2]);
     cluster.settle().await;
-    bucket.done(N[0], "seat", put("ben")).await;
+    bucket.apply(N[0], KEY, put("ben")).await;
     cluster.boot(N[2]).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let states = N[..3].iter().map(|node| bucket.0.state(&cluster, *node, "seat"));
+    let states = N[..3].iter().map(|node| bucket.0.state(&cluster, *node, KEY));
     let states: Vec<_> = states.collect();
     assert!(states[0].is_some() && states.iter().all(|state| *state == states[0]), "{states:?}");
 }
 
-/// An owner that has lost its memory has no say until it has heard the others; then it has one again.
 #[tokio::test(start_paused = true)]
-async fn who_has_forgotten_has_no_vote() {
-    let mut cluster = Cluster::start(3).await;
-    let bucket = Strong::create(&cluster).await;
-    cluster.release_exchange();
-    bucket.done(N[0], "seat", put("ann")).await;
+async fn wiped_owner_cannot_vote_until_it_has_synchronized() {
+    let mut cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    cluster.enable_anti_entropy();
+    bucket.apply(N[0], KEY, put("ann")).await;
     cluster.wipe(N[2]);
     cluster.boot(N[2]).await;
     cluster.settle().await;
     cluster.crash(N[1]);
     cluster.settle().await;
-    let failure = bucket.change(N[0], "seat", put("ben")).await.expect_err("one vote of three");
+    let failure = bucket.change(N[0], KEY, put("ben")).await.expect_err("one vote of three");
     assert_eq!(failure.code, ErrorCode::WriteQuorumNotMet, "{failure}");
-    assert!(failure.detail.contains("n3: in doubt"), "{failure}");
+    assert!(failure.detail.contains("n3: unverified"), "{failure}");
     cluster.boot(N[1]).await;
     tokio::time::sleep(Duration::from_secs(120)).await;
     cluster.crash(N[1]);
     cluster.settle().await;
-    bucket.done(N[0], "seat", put("ben")).await;
-    bucket.assert_is(N[2], "seat", "ben").await;
+    bucket.apply(N[0], KEY, put("ben")).await;
+    bucket.assert_is(N[2], KEY, "ben").await;
 }
 
-/// Two of three have lost their disks: they are no witnesses for each other, and nobody says that an older value is the latest. Somebody has
-/// to decide that it is.
+/// Two wiped owners cannot confirm each other, so no node reports an older value as the latest
+/// until an operator accepts the loss.
 #[tokio::test(start_paused = true)]
-async fn two_that_have_forgotten_decide_nothing() {
-    let mut cluster = Cluster::start(3).await;
-    let bucket = Strong::create(&cluster).await;
-    cluster.release_exchange();
-    bucket.done(N[0], "seat", put("ann")).await;
+async fn two_wiped_owners_block_the_key_until_the_loss_is_accepted() {
+    let mut cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    cluster.enable_anti_entropy();
+    bucket.apply(N[0], KEY, put("ann")).await;
     cluster.crash(N[0]);
     cluster.settle().await;
-    let (revision, _) = bucket.done(N[1], "seat", put("ben")).await;
+    let (revision, _) = bucket.apply(N[1], KEY, put("ben")).await;
     cluster.wipe(N[1]);
     cluster.wipe(N[2]);
     cluster.boot_all(&N[..3]).await;
     tokio::time::sleep(Duration::from_secs(300)).await;
     for via in &N[..3] {
-        let failure = bucket.get(*via, "seat").await.expect_err("what ben has done is nowhere");
+        let failure = bucket.get(*via, KEY).await.expect_err("the latest write is lost");
         assert_eq!(failure.code, ErrorCode::ReadQuorumNotMet, "{failure}");
     }
     let accept = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
-    cluster.client().call(N[1], accept, 1000).await.expect("it is up");
+    cluster.client().call(N[1], accept, 1000).await.expect("the node is up");
     tokio::time::sleep(Duration::from_secs(120)).await;
-    bucket.assert_is(N[2], "seat", "ann").await;
-    let (next, _) = bucket.done(N[0], "seat", put("carl")).await;
-    assert!(next > revision, "a revision is given out once");
+    bucket.assert_is(N[2], KEY, "ann").await;
+    let (next, _) = bucket.apply(N[0], KEY, put("carl")).await;
+    assert!(next > revision, "revisions are never reused");
 }
 
-/// Whoever waits for something newer is told as soon as there is something, through whichever node it asks, and though a partition moves or the node
-/// that it asked has missed the change. Revisions rise, and each names the one before.
+/// A watcher is notified promptly through any node, even one that missed the change. Revisions
+/// increase, and each reply includes the previous one.
 #[tokio::test(start_paused = true)]
-async fn who_watches_sees_the_last_value() {
-    let cluster = Cluster::start(4).await;
-    let bucket = Strong::create(&cluster).await;
-    let (first, _) = bucket.done(N[0], "seat", put("ann")).await;
-    let told = join_all(N.iter().map(|via| bucket.newer(*via, "seat", 0))).await;
-    assert!(told.iter().all(|told| *told == Ok((first, 0, Some("ann".into())))), "{told:?}");
+async fn watch_delivers_the_latest_value_through_any_node() {
+    let cluster = TestCluster::start(4).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let (first, _) = bucket.apply(N[0], KEY, put("ann")).await;
+    let results = join_all(N.iter().map(|via| bucket.wait_for_newer(*via, KEY, 0))).await;
+    assert!(
+        results.iter().all(|results| *results == Ok((first, 0, Some("ann".into())))),
+        "{results:?}"
+    );
 
-    let begun = tokio::time::Instant::now();
-    let watching = join_all(N.iter().map(|via| bucket.newer(*via, "seat", first)));
+    let started_at = tokio::time::Instant::now();
+    let watching = join_all(N.iter().map(|via| bucket.wait_for_newer(*via, KEY, first)));
     let change = async {
         tokio::time::sleep(Duration::from_secs(3)).await;
-        bucket.done(N[1], "seat", put("ben")).await.0
+        bucket.apply(N[1], KEY, put("ben")).await.0
     };
-    let (told, second) = tokio::join!(watching, change);
-    assert!(told.iter().all(|told| *told == Ok((second, first, Some("ben".into())))), "{told:?}");
-    assert!(begun.elapsed() < Duration::from_secs(5), "not only when it looks again by itself");
+    let (results, second) = tokio::join!(watching, change);
+    assert!(
+        results.iter().all(|results| *results == Ok((second, first, Some("ben".into())))),
+        "{results:?}"
+    );
+    assert!(
+        started_at.elapsed() < Duration::from_secs(5),
+        "the watch must not wait for the periodic poll"
+    );
 
-    // one that hears of nothing looks now and then
-    let away = bucket.0.owners("seat")[2];
+    // A node that misses the change finds it by polling.
+    let away = bucket.0.owners(KEY)[2];
     cluster.isolate(away);
     cluster.settle().await;
-    let others = bucket.0.owners("seat")[0];
-    let (third, _) = bucket.done(others, "seat", put("carl")).await;
-    bucket.newer(away, "seat", second).await.expect_err("alone it knows nothing");
+    let others = bucket.0.owners(KEY)[0];
+    let (third, _) = bucket.apply(others, KEY, put("carl")).await;
+    bucket.wait_for_newer(away, KEY, second).await.expect_err("an isolated node cannot read");
     cluster.rejoin(away);
     cluster.settle().await;
-    assert_eq!(bucket.newer(away, "seat", second).await, Ok((third, second, Some("carl".into()))));
+    assert_eq!(
+        bucket.wait_for_newer(away, KEY, second).await,
+        Ok((third, second, Some("carl".into())))
+    );
 
-    let nothing =
-        bucket.newer(N[0], "seat", third).await.expect("time is over, and it says what there is");
-    assert_eq!(nothing.0, third);
-    let registers = Bucket::create(&cluster, Kind::Register).await;
-    let refused = Strong(registers).newer(N[0], "seat", 0).await.expect_err("it has no order");
+    let unchanged = bucket
+        .wait_for_newer(N[0], KEY, third)
+        .await
+        .expect("the watch times out and returns the current state");
+    assert_eq!(unchanged.0, third);
+    let registers = TestBucket::create(&cluster, Kind::Register).await;
+    let refused = StrongBucket(registers)
+        .wait_for_newer(N[0], KEY, 0)
+        .await
+        .expect_err("the bucket is not strong");
     assert_eq!(refused, ErrorCode::WrongKind);
 }
 
-/// A damaged record is fetched anew, and the key is there all the while. Then its owner has a say again.
+/// The key stays available while the record is repaired, after which its owner can vote again.
 #[tokio::test(start_paused = true)]
-async fn a_damaged_record_costs_one_vote() {
-    let mut cluster = Cluster::start(3).await;
-    let bucket = Strong::create(&cluster).await;
-    cluster.release_exchange();
-    bucket.done(N[0], "seat", put("ann")).await;
-    assert!(cluster.store(N[0]).damage(Space::Data, &bucket.0.row("seat")));
+async fn corrupt_record_costs_only_one_vote() {
+    let mut cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    cluster.enable_anti_entropy();
+    bucket.apply(N[0], KEY, put("ann")).await;
+    assert!(cluster.store(N[0]).damage(Keyspace::Data, &bucket.0.row(KEY)));
     for via in &N[..3] {
-        bucket.assert_is(*via, "seat", "ann").await;
+        bucket.assert_is(*via, KEY, "ann").await;
     }
-    bucket.done(N[0], "seat", put("ben")).await;
+    bucket.apply(N[0], KEY, put("ben")).await;
     tokio::time::sleep(Duration::from_secs(120)).await;
-    bucket.assert_is(N[0], "seat", "ben").await;
-    let states = N[..3].iter().map(|node| bucket.0.state(&cluster, *node, "seat"));
+    bucket.assert_is(N[0], KEY, "ben").await;
+    let states = N[..3].iter().map(|node| bucket.0.state(&cluster, *node, KEY));
     let states: Vec<_> = states.collect();
     assert!(states.iter().all(|state| *state == states[1]), "{states:?}");
-    assert!(cluster.store(N[1]).damage(Space::Data, &bucket.0.row("seat")));
-    bucket.assert_is(N[1], "seat", "ben").await;
+    assert!(cluster.store(N[1]).damage(Keyspace::Data, &bucket.0.row(KEY)));
+    bucket.assert_is(N[1], KEY, "ben").await;
     tokio::time::sleep(Duration::from_secs(120)).await;
     cluster.crash(N[2]);
     cluster.settle().await;
-    bucket.done(N[0], "seat", put("carl")).await;
-    bucket.assert_is(N[1], "seat", "carl").await;
+    bucket.apply(N[0], KEY, put("carl")).await;
+    bucket.assert_is(N[1], KEY, "carl").await;
 }
 
-/// Of two owners that are up one has missed the latest change, and the record of the other one is damaged, which nobody has seen yet. Whoever
-/// comes upon it while it answers has no say in that answer, be it a read, a promise or the acceptance of a change.
+/// Of the two live owners, one has missed the latest change and the other has an undetected corrupt
+/// record. An owner that detects the corruption while handling a read, a prepare or an accept must
+/// not vote in that request.
 #[tokio::test(start_paused = true)]
-async fn damage_that_nobody_has_seen_is_no_vote() {
-    let acts =
-        [true, false].into_iter().flat_map(|is_known| (0..4).map(move |act| (is_known, act)));
-    for (is_known, act) in acts {
-        let mut cluster = Cluster::start(3).await;
-        let bucket = Strong::create(&cluster).await;
+async fn owner_that_detects_corruption_during_a_request_does_not_vote() {
+    let actions =
+        [true, false].into_iter().flat_map(|is_known| (0..4).map(move |action| (is_known, action)));
+    for (is_known, action) in actions {
+        let mut cluster = TestCluster::start(3).await;
+        let bucket = StrongBucket::create(&cluster).await;
         if is_known {
-            bucket.done(N[1], "seat", put("ann")).await;
+            bucket.apply(N[1], KEY, put("ann")).await;
         }
         cluster.isolate(N[1]);
         cluster.settle().await;
-        bucket.done(N[2], "seat", put("ben")).await;
-        assert!(cluster.store(N[0]).damage(Space::Data, &bucket.0.row("seat")));
+        bucket.apply(N[2], KEY, put("ben")).await;
+        assert!(cluster.store(N[0]).damage(Keyspace::Data, &bucket.0.row(KEY)));
         cluster.crash(N[2]);
         cluster.rejoin(N[1]);
         cluster.settle().await;
-        let told = match act {
-            0 => bucket.get(N[0], "seat").await.map(drop),
-            1 => bucket.get(N[1], "seat").await.map(drop),
-            2 => bucket.change(N[0], "seat", put("carl")).await.map(drop),
-            _ => bucket.change(N[1], "seat", put("carl")).await.map(drop),
+        let result = match action {
+            0 => bucket.get(N[0], KEY).await.map(drop),
+            1 => bucket.get(N[1], KEY).await.map(drop),
+            2 => bucket.change(N[0], KEY, put("carl")).await.map(drop),
+            _ => bucket.change(N[1], KEY, put("carl")).await.map(drop),
         };
-        told.expect_err("what ben has done is with an owner that is down");
+        result.expect_err("the only intact copy of the latest write is on a down owner");
         cluster.boot(N[2]).await;
         cluster.settle().await;
-        bucket.assert_is(N[1], "seat", "ben").await;
+        bucket.assert_is(N[1], KEY, "ben").await;
     }
 }
 
-/// An era begins in the middle of a move. Whoever enters begins anew, and has every key in the end: it compares trees, which have to forget what it
-/// drops.
+/// The partition epoch changes during a move. A joining owner restarts its copy and ends up with
+/// every key. It compares trees, so the rows that it drops must be removed from them too.
 #[tokio::test(start_paused = true)]
-async fn who_enters_copies_anew_when_an_era_begins() {
-    let mut ring = Ring::start().await;
-    let bucket = Strong::create(&ring.cluster).await;
+async fn joining_owner_restarts_its_copy_in_a_new_partition_epoch() {
+    let mut ring = RebalanceFixture::start().await;
+    let bucket = StrongBucket::create(&ring.cluster).await;
     let partition = ring.partition.0.to_be_bytes();
     let keys = (0..).map(|number| format!("s{number}"));
     let keys: Vec<String> =
         keys.filter(|key| bucket.0.row(key).starts_with(&partition)).take(80).collect();
     for key in &keys {
-        bucket.done(ring.at[0], key, put("ann")).await;
+        bucket.apply(ring.nodes[0], key, put("ann")).await;
     }
-    ring.want(&[3, 4, 2]).await;
+    ring.plan_move(&[3, 4, 2]).await;
     ring.begin().await;
-    ring.until_done(3).await;
-    ring.until_done(4).await;
-    ring.change(Command::Incarnation { node: ring.at[2], incarnation: 1 }).await;
-    ring.until_done(3).await;
-    ring.until_done(4).await;
+    ring.wait_until_done(3).await;
+    ring.wait_until_done(4).await;
+    ring.change(MembershipCommand::Incarnation { node: ring.nodes[2], incarnation: 1 }).await;
+    ring.wait_until_done(3).await;
+    ring.wait_until_done(4).await;
     ring.finish().await;
     for key in &keys {
-        bucket.assert_is(ring.at[3], key, "ann").await;
+        bucket.assert_is(ring.nodes[3], key, "ann").await;
     }
 }
 
-/// Levels have no meaning, and whoever gives some is told so.
+/// Quorum settings have no meaning for strong keys.
 #[tokio::test(start_paused = true)]
-async fn levels_are_refused() {
-    let cluster = Cluster::start(3).await;
-    let bucket = Strong::create(&cluster).await;
+async fn quorum_settings_and_set_operations_are_rejected() {
+    let cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
     let put = Operation::Put { value: Bytes::from_static(b"v"), expires_ms: None };
     let failure = bucket.0.change(N[0], "k", &put, &Default::default(), &DEFAULT).await;
-    assert_eq!(failure.expect_err("sloppy is given").code, ErrorCode::BadQuorum);
+    assert_eq!(failure.expect_err("sloppy is set").code, ErrorCode::BadQuorum);
     let add = Operation::Add(vec![Bytes::from_static(b"e")]);
-    let failure = bucket.change(N[0], "k", wanted(add)).await;
+    let failure = bucket.change(N[0], "k", unconditional(add)).await;
     assert_eq!(failure.expect_err("no set").code, ErrorCode::WrongKind);
 }
 
-/// Without a majority of the voters strong keys go on. Only an owner that has lost its memory waits: it needs a new number to vote.
+/// Strong keys work without a Raft majority. Only a wiped owner must wait, because it needs a new
+/// voter ID.
 #[tokio::test(start_paused = true)]
-async fn a_frozen_ring_holds_up_only_an_owner_without_memory() {
-    let mut cluster = Cluster::start(3).await;
-    cluster.release_exchange();
-    let bucket = Strong::create(&cluster).await;
+async fn frozen_ring_blocks_only_a_wiped_owner() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.enable_anti_entropy();
+    let bucket = StrongBucket::create(&cluster).await;
     cluster.log.set_majority(false);
-    bucket.done(N[0], "seat", put("ann")).await;
+    bucket.apply(N[0], KEY, put("ann")).await;
     cluster.wipe(N[2]);
     cluster.boot(N[2]).await;
     for is_frozen in [true, false] {
         cluster.log.set_majority(!is_frozen);
         tokio::time::sleep(Duration::from_secs(120)).await;
-        bucket.assert_is(N[2], "seat", "ann").await;
+        bucket.assert_is(N[2], KEY, "ann").await;
         cluster.isolate(N[1]);
-        assert_eq!(bucket.get(N[0], "seat").await.is_err(), is_frozen);
+        assert_eq!(bucket.get(N[0], KEY).await.is_err(), is_frozen);
         cluster.rejoin(N[1]);
     }
 }
 
-/// The requests of `Client::lock` and `Lock::release`, timed on slow links. The home's first change of the key needs promises, too.
+/// Times the requests of `Client::lock` and `Lock::release` on slow links. The proposer's first
+/// change of the key also needs a prepare phase.
 #[tokio::test(start_paused = true)]
 async fn a_free_lock_takes_two_round_trips_and_its_release_one() {
     const ROUND_TRIP: Duration = Duration::from_millis(100);
-    let cluster = Cluster::start(3).await;
-    let bucket = Strong::create(&cluster).await;
+    let cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
     let owners = bucket.0.owners("lock");
     for from in &owners {
-        owners.iter().for_each(|to| cluster.network.slow(*from, *to, ROUND_TRIP / 2));
+        owners.iter().for_each(|to| cluster.network.set_delay(*from, *to, ROUND_TRIP / 2));
     }
     let trips = |since: Instant| since.elapsed().as_millis() / ROUND_TRIP.as_millis();
     let lock_and_release = async |via| {
-        let begun = Instant::now();
-        let (free, _) = bucket.get(via, "lock").await.expect("up");
+        let started_at = Instant::now();
+        let (free, _) = bucket.get(via, "lock").await.expect("the owners are up");
         let (held, _) =
-            bucket.done(via, "lock", put("ann").only_if(Condition::Revision(free))).await;
-        let (to_lock, begun) = (trips(begun), Instant::now());
-        bucket.done(via, "lock", wanted(Operation::Clear).only_if(Condition::Revision(held))).await;
-        (to_lock, trips(begun))
+            bucket.apply(via, "lock", put("ann").only_if(ChangeCondition::Revision(free))).await;
+        let (to_lock, started_at) = (trips(started_at), Instant::now());
+        bucket
+            .apply(
+                via,
+                "lock",
+                unconditional(Operation::Clear).only_if(ChangeCondition::Revision(held)),
+            )
+            .await;
+        (to_lock, trips(started_at))
     };
     assert_eq!(lock_and_release(owners[0]).await, (3, 1), "the first use");
     assert_eq!(lock_and_release(owners[0]).await, (2, 1));
-    assert_eq!(lock_and_release(owners[1]).await, (3, 2), "handed over to the home");
+    assert_eq!(lock_and_release(owners[1]).await, (3, 2), "forwarded to the proposer");
 }

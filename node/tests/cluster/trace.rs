@@ -1,112 +1,120 @@
-//! What a traced request shows: each step on each node, in the order of what happened.
+//! Request tracing: the steps on each node, in order.
 
 use std::time::Duration;
 
 use atoll_antientropy::Operation;
 use atoll_node::TRACES_MAX;
 use atoll_ring::{NodeId, QuorumRequest};
-use atoll_transport::{Answer, Caller, Handler as _, Holder};
+use atoll_transport::{Caller, CertificateHolder, Handler as _, HandlerReply};
 use atoll_wire::{
-    Ask, Deed, Envelope, Failure, Get, Many, One, Outcome, Receipt, Repair, Reply, Request, Role,
-    Roles, Trace, Write,
+    Envelope, Failure, GetRequest, KeyRequest, ManyItem, ManyRequest, ReadRepairMode, Receipt,
+    ReplicaOutcome, Reply, Request, Role, Roles, Trace, TraceEvent, WriteRequest,
 };
 use futures_util::FutureExt as _;
 
-use crate::cluster::{Cluster, DEFAULT, SLOPPY, SYNC, With, blind, r, w};
+use crate::cluster::{DEFAULT, RequestOptions, SLOPPY, SYNC, TestCluster, blind, r, w};
 
-/// What one node has noted.
-fn steps(trace: &Trace, node: NodeId) -> Vec<(Deed, Option<u32>)> {
-    let its = trace.steps.iter().filter(|step| step.node == node.0);
-    its.map(|step| (step.deed, step.peer)).collect()
+/// Returns the events that one node recorded.
+fn steps(trace: &Trace, node: NodeId) -> Vec<(TraceEvent, Option<u32>)> {
+    let node_steps = trace.steps.iter().filter(|step| step.node == node.0);
+    node_steps.map(|step| (step.event, step.peer)).collect()
 }
 
-fn deeds(trace: &Trace, node: NodeId) -> Vec<Deed> {
-    steps(trace, node).into_iter().map(|(deed, _)| deed).collect()
+fn events(trace: &Trace, node: NodeId) -> Vec<TraceEvent> {
+    steps(trace, node).into_iter().map(|(event, _)| event).collect()
 }
 
 fn trace_of(receipt: &Receipt) -> &Trace {
-    receipt.trace.as_ref().expect("it was asked for")
+    receipt.trace.as_ref().expect("a trace was requested")
 }
 
-fn micros(trace: &Trace, node: NodeId, deed: Deed) -> Duration {
-    let step = trace.steps.iter().find(|step| (step.node, step.deed) == (node.0, deed));
-    Duration::from_micros(step.expect("it was noted").micros.into())
+fn micros(trace: &Trace, node: NodeId, event: TraceEvent) -> Duration {
+    let step = trace.steps.iter().find(|step| (step.node, step.event) == (node.0, event));
+    Duration::from_micros(step.expect("the event was recorded").micros.into())
 }
 
-/// A write with all three owners: the coordinator's steps and those of the others, each by its own clock.
+/// A write to all three owners. Each node's steps are timed by its own clock.
 #[tokio::test(start_paused = true)]
 async fn a_write_shows_its_steps_on_every_node() {
-    let cluster = Cluster::start(5).await;
+    let cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
     let client = cluster.client().traced();
-    let way = Duration::from_millis(7);
-    cluster.network.slow(owners[0], owners[2], way);
-    client.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("leases are taken");
+    let link_delay = Duration::from_millis(7);
+    cluster.network.set_delay(owners[0], owners[2], link_delay);
+    client
+        .put(owners[0], "k", "v", &blind(), &w(3))
+        .await
+        .expect("this obtains the counter reservation");
     let stored = client.put(owners[0], "k", "w", &blind(), &w(3)).await.expect("all are up");
     let trace = trace_of(&stored.receipt);
-    let (own, peers) = (steps(trace, owners[0]), [Some(owners[1].0), Some(owners[2].0)]);
+    let (coordinator_steps, peers) =
+        (steps(trace, owners[0]), [Some(owners[1].0), Some(owners[2].0)]);
     assert_eq!(
-        own,
+        coordinator_steps,
         [
-            (Deed::Arrived, None),
-            (Deed::Planned, None),
-            (Deed::Leased, None),
-            (Deed::TurnBegun, None),
-            (Deed::Queued, None),
-            (Deed::Sent, peers[0]),
-            (Deed::Sent, peers[1]),
-            (Deed::Fsynced, None),
-            (Deed::Answered, peers[0]),
-            (Deed::Answered, peers[1]),
-            (Deed::Decided, None),
-            (Deed::Replied, None),
+            (TraceEvent::Arrived, None),
+            (TraceEvent::Planned, None),
+            (TraceEvent::CounterReserved, None),
+            (TraceEvent::LocalWriteStarted, None),
+            (TraceEvent::Queued, None),
+            (TraceEvent::Sent, peers[0]),
+            (TraceEvent::Sent, peers[1]),
+            (TraceEvent::Fsynced, None),
+            (TraceEvent::Answered, peers[0]),
+            (TraceEvent::Answered, peers[1]),
+            (TraceEvent::Decided, None),
+            (TraceEvent::Replied, None),
         ]
     );
     for replica in &owners[1..] {
-        let theirs = [Deed::Arrived, Deed::Joined, Deed::Fsynced, Deed::Replied];
-        assert_eq!(deeds(trace, *replica), theirs);
-        let fsynced = micros(trace, *replica, Deed::Fsynced);
-        assert_eq!(fsynced, SYNC, "since it came to {replica}, the way not included");
+        let replica_steps =
+            [TraceEvent::Arrived, TraceEvent::Joined, TraceEvent::Fsynced, TraceEvent::Replied];
+        assert_eq!(events(trace, *replica), replica_steps);
+        let fsynced = micros(trace, *replica, TraceEvent::Fsynced);
+        assert_eq!(fsynced, SYNC, "measured from arrival at {replica}, excluding the link delay");
     }
-    assert_eq!(micros(trace, owners[0], Deed::Decided), way + SYNC);
-    assert_eq!((trace.left_out, trace.untraced.len()), (0, 0));
+    assert_eq!(micros(trace, owners[0], TraceEvent::Decided), link_delay + SYNC);
+    assert_eq!((trace.omitted, trace.untraced.len()), (0, 0));
 }
 
-/// A read shows whom it asked, and blocking repair what it made sure of.
+/// A blocking read also shows its repair step.
 #[tokio::test(start_paused = true)]
-async fn a_read_shows_whom_it_asked() {
-    let cluster = Cluster::start(5).await;
+async fn read_trace_shows_the_queried_replicas() {
+    let cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
     cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("all are up");
     let client = cluster.client().traced();
     let found = client.get(owners[0], "k", &r(2)).await.expect("all are up");
     let trace = trace_of(&found.receipt);
-    let asked = found
+    let queried = found
         .receipt
         .replicas
         .iter()
-        .find(|line| line.node != owners[0].0 && line.outcome == Outcome::Current);
-    let other = NodeId(asked.expect("a second").node);
-    let own = [
-        Deed::Arrived,
-        Deed::OwnCopyRead,
-        Deed::Sent,
-        Deed::Answered,
-        Deed::Decided,
-        Deed::Replied,
+        .find(|line| line.node != owners[0].0 && line.outcome == ReplicaOutcome::Current);
+    let other = NodeId(queried.expect("a second").node);
+    let coordinator_steps = [
+        TraceEvent::Arrived,
+        TraceEvent::LocalRead,
+        TraceEvent::Sent,
+        TraceEvent::Answered,
+        TraceEvent::Decided,
+        TraceEvent::Replied,
     ];
-    assert_eq!(deeds(trace, owners[0]), own);
-    assert_eq!(deeds(trace, other), [Deed::Arrived, Deed::OwnCopyRead, Deed::Replied]);
-    let sure = With { repair: Repair::Blocking, ..r(2) };
-    let found = client.get(owners[0], "k", &sure).await.expect("all are up");
-    let own = deeds(trace_of(&found.receipt), owners[0]);
-    assert!(own.contains(&Deed::Assured), "{own:?}");
+    assert_eq!(events(trace, owners[0]), coordinator_steps);
+    assert_eq!(
+        events(trace, other),
+        [TraceEvent::Arrived, TraceEvent::LocalRead, TraceEvent::Replied]
+    );
+    let blocking = RequestOptions { repair: ReadRepairMode::Blocking, ..r(2) };
+    let found = client.get(owners[0], "k", &blocking).await.expect("all are up");
+    let coordinator_steps = events(trace_of(&found.receipt), owners[0]);
+    assert!(coordinator_steps.contains(&TraceEvent::ReplicationConfirmed), "{coordinator_steps:?}");
 }
 
-/// Through a node that owns nothing of it: that one shows that it has handed the request over, and the rest comes with it.
+/// The non-owner's steps show the forwarding, and the coordinator's steps are included.
 #[tokio::test(start_paused = true)]
-async fn a_hand_over_shows_both_nodes() {
-    let cluster = Cluster::start(5).await;
+async fn forwarded_request_is_traced_on_both_nodes() {
+    let cluster = TestCluster::start(5).await;
     let via = cluster.not_owner("k");
     let client = cluster.client().traced();
     let stored = client.put(via, "k", "v", &blind(), &DEFAULT).await.expect("all are up");
@@ -114,72 +122,76 @@ async fn a_hand_over_shows_both_nodes() {
     let coordinator = stored.receipt.coordinator;
     assert_ne!(coordinator, via.0);
     let own = [
-        (Deed::Arrived, None),
-        (Deed::Planned, None),
-        (Deed::HandedOver, Some(coordinator)),
-        (Deed::HandedBack, Some(coordinator)),
-        (Deed::Replied, None),
+        (TraceEvent::Arrived, None),
+        (TraceEvent::Planned, None),
+        (TraceEvent::Forwarded, Some(coordinator)),
+        (TraceEvent::ForwardReturned, Some(coordinator)),
+        (TraceEvent::Replied, None),
     ];
     assert_eq!(steps(trace, via), own);
-    assert!(deeds(trace, NodeId(coordinator)).contains(&Deed::Queued));
+    assert!(events(trace, NodeId(coordinator)).contains(&TraceEvent::Queued));
 }
 
-/// A delete without a context reads first; an owner that is away, a fallback in its seat and one that is given up show too.
 #[tokio::test(start_paused = true)]
-async fn detours_are_shown() {
-    let mut cluster = Cluster::start(5).await;
+async fn trace_shows_read_before_delete_fallbacks_and_timeouts() {
+    let mut cluster = TestCluster::start(5).await;
     let owners = cluster.owners("k");
     cluster.put(owners[0], "k", "v", &blind(), &w(3)).await.expect("all are up");
     let client = cluster.client().traced();
     let deleted = client.delete(owners[0], "k", &blind(), &DEFAULT).await.expect("all are up");
-    let own = deeds(trace_of(&deleted.receipt), owners[0]);
-    assert!(own.contains(&Deed::ReadFirst), "{own:?}");
+    let own = events(trace_of(&deleted.receipt), owners[0]);
+    assert!(own.contains(&TraceEvent::ReadBeforeWrite), "{own:?}");
 
     cluster.crash(owners[2]);
     cluster.settle().await;
-    let full = With { w: Some(3), ..SLOPPY };
+    let full = RequestOptions { w: Some(3), ..SLOPPY };
     let stored = client.put(owners[0], "k", "w", &blind(), &full).await.expect("a fallback");
     let fallback = cluster.fallbacks("k")[0];
     let trace = trace_of(&stored.receipt);
-    assert!(steps(trace, owners[0]).contains(&(Deed::SentToFallback, Some(fallback.0))));
-    assert!(deeds(trace, fallback).contains(&Deed::Fsynced));
+    assert!(steps(trace, owners[0]).contains(&(TraceEvent::SentToFallback, Some(fallback.0))));
+    assert!(events(trace, fallback).contains(&TraceEvent::Fsynced));
 
     cluster.network.pause(owners[1]);
     let failure = client.put(owners[0], "k", "x", &blind(), &w(2)).await.expect_err("one owner");
     let trace = failure.receipt.as_ref().map(|receipt| trace_of(receipt)).expect("a receipt");
-    assert!(steps(trace, owners[0]).contains(&(Deed::GivenUp, Some(owners[1].0))), "{trace:?}");
+    assert!(
+        steps(trace, owners[0]).contains(&(TraceEvent::StoppedWaiting, Some(owners[1].0))),
+        "{trace:?}"
+    );
 }
 
-/// Whoever does not ask gets no trace, and no node notes anything.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_traced_unasked() {
-    let cluster = Cluster::start(5).await;
+async fn request_is_not_traced_by_default() {
+    let cluster = TestCluster::start(5).await;
     let via = cluster.owners("k")[0];
     let stored = cluster.put(via, "k", "v", &blind(), &DEFAULT).await.expect("all are up");
     let found = cluster.get(via, "k", &DEFAULT).await.expect("all are up");
     assert_eq!((stored.receipt.trace, found.receipt.trace), (None, None));
 }
 
-/// Of several keys in one request each has a trace of its own; past the bound a node says that it has noted nothing. When
-/// the answers have left there is room again.
+/// Each key of a multi-key request has its own trace. Above the limit, a node reports that it did
+/// not trace the request. The capacity is freed once the replies are sent.
 #[tokio::test(start_paused = true)]
-async fn a_node_traces_so_many_at_a_time_and_says_so() {
-    let cluster = Cluster::start(3).await;
+async fn node_limits_concurrent_traces_and_reports_untraced_requests() {
+    let cluster = TestCluster::start(3).await;
     let via = NodeId(1);
     let quorum = QuorumRequest::default();
-    let ask = |number: usize| {
+    let make_request = |number: usize| {
         let key = format!("key-{number}").into();
         let put = Operation::Put { value: "v".into(), expires_ms: None };
-        Ask::Write(Write::new(key, quorum, &put))
+        KeyRequest::Write(WriteRequest::new(key, quorum, &put))
     };
-    let ones = (0..TRACES_MAX + 10)
-        .map(|number| One { operation: number as u128 + 1, ask: ask(number) })
+    let items = (0..TRACES_MAX + 10)
+        .map(|number| ManyItem { operation: number as u128 + 1, request: make_request(number) })
         .collect::<Vec<_>>();
     let client = cluster.client().traced();
-    let reply = client.call(via, Request::Many(Many::of(&ones)), 1000).await.expect("up");
+    let reply = client
+        .call(via, Request::Many(ManyRequest::new(&items)), 1000)
+        .await
+        .expect("the owners are up");
     let Reply::Many(replies) = reply else { panic!("{reply:?}") };
     let untraced = replies
-        .read()
+        .decode_replies()
         .expect("answers")
         .into_iter()
         .filter(|reply| match reply {
@@ -193,17 +205,22 @@ async fn a_node_traces_so_many_at_a_time_and_says_so() {
         .count();
     assert_eq!(untraced, 10);
 
-    let get =
-        Get { key: "key-1".into(), session: None, quorum, repair: Repair::Async, newer_than: None };
-    let reply = client.call(via, Request::Get(get), 1000).await.expect("up");
+    let get = GetRequest {
+        key: "key-1".into(),
+        session: None,
+        quorum,
+        repair: ReadRepairMode::Async,
+        newer_than: None,
+    };
+    let reply = client.call(via, Request::Get(get), 1000).await.expect("the owners are up");
     let Reply::Found(found) = reply else { panic!("{reply:?}") };
-    assert!(!trace_of(&found.receipt).steps.is_empty(), "there is room again");
+    assert!(!trace_of(&found.receipt).steps.is_empty(), "the capacity was freed");
 }
 
-/// Requests that fail, more of them than may be traced at a time, leave nothing behind.
+/// More requests fail than can be traced at once.
 #[tokio::test(start_paused = true)]
-async fn requests_that_have_failed_hold_no_room() {
-    let cluster = Cluster::start(3).await;
+async fn failed_requests_release_their_trace_capacity() {
+    let cluster = TestCluster::start(3).await;
     let owners = cluster.owners("k");
     let client = cluster.client().traced();
     cluster.network.pause(owners[1]);
@@ -213,41 +230,43 @@ async fn requests_that_have_failed_hold_no_room() {
             client.put(owners[0], "k", "v", &blind(), &w(2)).await.expect_err("one owner");
         assert!(!failure.detail.is_empty());
     }
-    cluster.network.wake(owners[1]);
-    cluster.network.wake(owners[2]);
+    cluster.network.resume(owners[1]);
+    cluster.network.resume(owners[2]);
     cluster.settle().await;
     let stored = client.put(owners[0], "k", "v", &blind(), &w(2)).await.expect("up again");
     assert!(trace_of(&stored.receipt).untraced.is_empty());
 }
 
-/// Requests that are given up in the middle, because their connection has ended, leave nothing behind either.
+/// A request is cancelled when its connection closes.
 #[tokio::test(start_paused = true)]
-async fn requests_that_are_given_up_hold_no_room() {
-    let cluster = Cluster::start(3).await;
+async fn cancelled_requests_release_their_trace_capacity() {
+    let cluster = TestCluster::start(3).await;
     let via = cluster.owners("k")[0];
     for number in 1..=2 * TRACES_MAX {
         let put = Operation::Put { value: "v".into(), expires_ms: None };
-        let write = Write::new("k".into(), QuorumRequest::default(), &put);
+        let write = WriteRequest::new("k".into(), QuorumRequest::default(), &put);
         let envelope = Envelope {
             epoch: cluster.view.epoch(),
-            left_ms: 1000,
+            remaining_ms: 1000,
             operation: number as u128,
             bucket: cluster.bucket(),
             trace: true,
             role: Role::Client,
         };
         let caller = Caller {
-            holder: Holder::named("client", Roles::of(&[Role::Client])),
+            holder: CertificateHolder::named("client", Roles::new(&[Role::Client])),
             node: None,
             address: None,
         };
         let node = cluster.node(via).clone();
         match node.handle(caller, envelope, Request::Write(write)) {
-            Answer::Later(work) => assert!(work.now_or_never().is_none(), "it waits for the disk"),
-            Answer::Now(reply) => panic!("{reply:?}"),
+            HandlerReply::Deferred(work) => {
+                assert!(work.now_or_never().is_none(), "it waits for the disk")
+            }
+            HandlerReply::Ready(reply) => panic!("{reply:?}"),
         }
     }
     cluster.settle().await;
-    let found = cluster.client().traced().get(via, "k", &DEFAULT).await.expect("up");
+    let found = cluster.client().traced().get(via, "k", &DEFAULT).await.expect("the owners are up");
     assert!(trace_of(&found.receipt).untraced.is_empty());
 }

@@ -1,18 +1,19 @@
-//! Admission control of connections: who may come in, and how much each may hold, so that no guest takes what is there for all.
+//! Admission control: limits on connections and memory that keep one peer from exhausting shared
+//! resources.
 //!
 //! ```text
-//!   a stranger's packet          Handshakes   so many unfinished, so many from one address;
-//!        │                                    past that the oldest of the most crowded address goes
+//!   first packet        Handshakes          limits pending handshakes, in total and per address;
+//!        │                                  evicts the oldest of the busiest address
 //!        ▼
-//!   a certificate that we signed Guests       so many connections, so many of one user;
-//!        │                                    past that the newcomer is told why
+//!   valid certificate   ConnectionLimiter   limits connections, in total and per user;
+//!        │                                  rejects new ones with a reason
 //!        ▼
-//!   a request, a reply           Stock        so many bytes of one user, so many of its class
+//!   request or reply    ByteBudget          limits bytes, per user and per class
 //! ```
 //!
-//! Nodes and others are two classes with stocks of their own, and some seats are for nodes only: whatever clients do,
-//! the nodes of the cluster hear each other. What one hostile user can make us hold is in the table of limits, however many
-//! certificates the user has.
+//! Nodes and clients are separate classes with their own budgets, and some connection permits are
+//! reserved for nodes, so clients cannot block internode traffic. The limits apply per user,
+//! regardless of how many certificates the user has.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -30,177 +31,183 @@ use tokio::{
     task::AbortHandle,
 };
 
-/// Handshakes that are not finished. Each costs a few kilobytes and a signature.
+/// Maximum number of pending handshakes. Each costs a few kilobytes and a signature.
 pub const HANDSHAKES_MAX: usize = 1024;
 
-/// Of those, from one address (of IPv6: one /64 network). More than a machine full of clients begins within a round
-/// trip, and few enough that it takes sixteen addresses to fill the table.
+/// Maximum number of pending handshakes from one IPv4 address or IPv6 /64 network. It exceeds what
+/// a machine full of clients starts within one round trip, but it takes sixteen addresses to fill
+/// the table.
 pub const HANDSHAKES_PER_ADDRESS_MAX: usize = 64;
 
-/// Unfinished handshakes from which on a stranger must first show that it receives packets at the address it sends from:
-/// one round trip more for the honest, and the end for those who invent addresses.
-pub const UNPROVEN_HANDSHAKES_MAX: usize = 32;
+/// The number of pending handshakes at which new peers must first validate their address. This
+/// costs legitimate clients one round trip and stops spoofed source addresses.
+pub const UNVALIDATED_HANDSHAKES_MAX: usize = 32;
 
-/// Connections at the same time. Each may hold windows and buffers of megabytes.
+/// Maximum number of concurrent connections. Each may hold megabytes of flow control windows and
+/// buffers.
 pub const CONNECTIONS_MAX: usize = 4096;
 
-/// Of those, for certificates of nodes only.
+/// The number of connections reserved for node certificates.
 pub const CONNECTIONS_FOR_NODES: usize = 512;
 
-/// Connections of one user: an eighth of all. Twice what `atoll bench` opens at most, and many processes may share
-/// a certificate.
+/// Maximum number of connections per user: an eighth of the total. It is twice the maximum of
+/// `atoll bench`, because many processes may share a certificate.
 pub const CONNECTIONS_PER_USER_MAX: usize = 512;
 
-/// Requests and replies up to this length are bounded by their number alone: a ping does not wait behind values, nor its
-/// answer.
+/// Requests and replies up to this size are limited only by count, so that pings and their replies
+/// do not wait behind large values.
 pub const SMALL_BYTES: usize = 1 << 10;
 
-/// What one certificate may hold, and all of its class together.
+/// The class of a peer, which determines its memory limits per certificate and per class.
 ///
 /// | bytes | one client | all clients | one node | all nodes |
 /// |---|---|---|---|---|
-/// | requests being read or in work | 64 MiB | 256 MiB | 256 MiB | 512 MiB |
-/// | replies that wait to be taken | 256 MiB | 512 MiB | 256 MiB | 1 GiB |
+/// | requests being read or handled | 64 MiB | 256 MiB | 256 MiB | 512 MiB |
+/// | replies waiting to be sent | 256 MiB | 512 MiB | 256 MiB | 1 GiB |
 ///
-/// The largest single request (of a client a value, of a node a state of 240 MiB) must fit each of them.
+/// Each limit must fit the largest single request: a value from a client, or a 240 MiB state from a
+/// node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub enum PeerClass {
     /// Nodes of the cluster.
     Node,
-    /// Everybody else.
+    /// All other peers.
     Client,
 }
 
-impl Class {
-    fn of(roles: Roles) -> Class {
-        if roles.contains(Role::Node) { Class::Node } else { Class::Client }
+impl PeerClass {
+    fn from_roles(roles: Roles) -> PeerClass {
+        if roles.contains(Role::Node) { PeerClass::Node } else { PeerClass::Client }
     }
 
-    /// Bytes of requests of one certificate.
+    /// Returns the limit on request bytes for one certificate.
     pub const fn request_bytes_max(self) -> usize {
         match self {
-            Class::Node => 256 << 20,
-            Class::Client => 64 << 20,
+            PeerClass::Node => 256 << 20,
+            PeerClass::Client => 64 << 20,
         }
     }
 
-    /// Bytes of requests of all certificates of the class.
+    /// Returns the limit on request bytes for the entire class.
     pub const fn request_bytes_all_max(self) -> usize {
         match self {
-            Class::Node => 512 << 20,
-            Class::Client => 256 << 20,
+            PeerClass::Node => 512 << 20,
+            PeerClass::Client => 256 << 20,
         }
     }
 
-    /// Bytes of replies of one certificate that have not been handed to QUIC.
+    /// Returns the limit on reply bytes not yet passed to QUIC, for one certificate.
     pub const fn reply_bytes_max(self) -> usize {
         match self {
-            Class::Node => 256 << 20,
-            Class::Client => 256 << 20,
+            PeerClass::Node => 256 << 20,
+            PeerClass::Client => 256 << 20,
         }
     }
 
-    /// Bytes of such replies of all certificates of the class.
+    /// Returns the limit on reply bytes not yet passed to QUIC, for the entire class.
     pub const fn reply_bytes_all_max(self) -> usize {
         match self {
-            Class::Node => 1 << 30,
-            Class::Client => 512 << 20,
+            PeerClass::Node => 1 << 30,
+            PeerClass::Client => 512 << 20,
         }
     }
 
-    /// Bytes of a connection that may have arrived and not be read: QUIC's flow control allows no more.
+    /// Returns the QUIC flow control limit on a connection's received but unread bytes.
     pub const fn receive_window_bytes(self) -> u32 {
         match self {
-            Class::Node => 16 << 20,
-            Class::Client => 2 << 20,
+            PeerClass::Node => 16 << 20,
+            PeerClass::Client => 2 << 20,
         }
     }
 
-    /// Bytes of a connection that may have been sent and not be confirmed.
+    /// Returns the limit on a connection's sent but unacknowledged bytes.
     pub const fn send_window_bytes(self) -> u64 {
         match self {
-            Class::Node => 16 << 20,
-            Class::Client => 4 << 20,
+            PeerClass::Node => 16 << 20,
+            PeerClass::Client => 4 << 20,
         }
     }
 }
 
 const _: () = {
-    assert!(Class::Client.request_bytes_max() >= 2 * VALUE_BYTES_MAX);
-    assert!(Class::Client.reply_bytes_max() >= STATE_TAIL_BYTES_MAX + (1 << 20));
-    assert!(Class::Node.request_bytes_max() >= STATE_TAIL_BYTES_MAX + (1 << 20));
+    assert!(PeerClass::Client.request_bytes_max() >= 2 * VALUE_BYTES_MAX);
+    assert!(PeerClass::Client.reply_bytes_max() >= STATE_TAIL_BYTES_MAX + (1 << 20));
+    assert!(PeerClass::Node.request_bytes_max() >= STATE_TAIL_BYTES_MAX + (1 << 20));
 };
 
-/// The handshakes that are not finished.
+/// The pending handshakes.
 #[derive(Default)]
 pub(crate) struct Handshakes {
-    begun: BTreeMap<IpAddr, VecDeque<Begun>>,
+    pending: BTreeMap<IpAddr, VecDeque<PendingHandshake>>,
     count: usize,
     next: u64,
 }
 
-struct Begun {
+struct PendingHandshake {
     number: u64,
     task: AbortHandle,
 }
 
-/// Says which handshake has ended.
+/// Identifies a pending handshake.
 #[derive(Clone, Copy)]
-pub(crate) struct Number(IpAddr, u64);
+pub(crate) struct HandshakeId(IpAddr, u64);
 
 impl Handshakes {
-    /// Whether a stranger should first prove its address.
-    pub(crate) fn want_proof(&self) -> bool {
-        self.count >= UNPROVEN_HANDSHAKES_MAX
+    /// Returns true if new peers must validate their address first.
+    pub(crate) fn needs_address_validation(&self) -> bool {
+        self.count >= UNVALIDATED_HANDSHAKES_MAX
     }
 
-    /// The number of the next handshake from this address.
-    pub(crate) fn number(&mut self, from: IpAddr) -> Number {
+    /// Allocates an ID for a handshake from this address.
+    pub(crate) fn next_id(&mut self, from: IpAddr) -> HandshakeId {
         self.next += 1;
-        Number(network(from), self.next)
+        HandshakeId(network(from), self.next)
     }
 
-    /// Enters a handshake that has begun.
+    /// Registers a new handshake.
     ///
-    /// Where there is no room the oldest goes that has the least right to stay. An honest handshake takes a round trip, so
-    /// it is over before its turn comes; refusing the newest instead would let whoever never finishes keep the door shut.
-    pub(crate) fn enter(&mut self, number: Number, task: AbortHandle) {
-        let Number(from, number) = number;
-        if self.begun.get(&from).is_some_and(|all| all.len() >= HANDSHAKES_PER_ADDRESS_MAX) {
-            self.end_oldest(from);
+    /// At the limit, the oldest handshake of this address, or of the busiest one, is evicted. A
+    /// legitimate handshake completes within a round trip, before it becomes the oldest. Rejecting
+    /// new handshakes instead would let an attacker block the listener with handshakes that never
+    /// complete.
+    pub(crate) fn insert(&mut self, number: HandshakeId, task: AbortHandle) {
+        let HandshakeId(from, number) = number;
+        if self.pending.get(&from).is_some_and(|all| all.len() >= HANDSHAKES_PER_ADDRESS_MAX) {
+            self.evict_oldest(from);
         } else if self.count >= HANDSHAKES_MAX {
-            let crowded = self.begun.iter().max_by_key(|(_, all)| all.len());
-            let crowded = *crowded.expect("the table is full").0;
-            self.end_oldest(crowded);
+            let busiest = self.pending.iter().max_by_key(|(_, all)| all.len());
+            let busiest = *busiest.expect("the table is full").0;
+            self.evict_oldest(busiest);
         }
-        self.begun.entry(from).or_default().push_back(Begun { number, task });
+        self.pending.entry(from).or_default().push_back(PendingHandshake { number, task });
         self.count += 1;
     }
 
-    /// A handshake has succeeded or failed.
-    pub(crate) fn leave(&mut self, Number(from, number): Number) {
-        let Some(all) = self.begun.get_mut(&from) else { return };
+    /// Removes a handshake that has succeeded or failed.
+    pub(crate) fn remove(&mut self, HandshakeId(from, number): HandshakeId) {
+        let Some(all) = self.pending.get_mut(&from) else { return };
         let before = all.len();
-        all.retain(|begun| begun.number != number);
+        all.retain(|handshake| handshake.number != number);
         self.count -= before - all.len();
         if all.is_empty() {
-            self.begun.remove(&from);
+            self.pending.remove(&from);
         }
     }
 
-    fn end_oldest(&mut self, from: IpAddr) {
-        let Some(all) = self.begun.get_mut(&from) else { return };
+    fn evict_oldest(&mut self, from: IpAddr) {
+        let Some(all) = self.pending.get_mut(&from) else { return };
         if let Some(oldest) = all.pop_front() {
             oldest.task.abort();
             self.count -= 1;
         }
         if all.is_empty() {
-            self.begun.remove(&from);
+            self.pending.remove(&from);
         }
     }
 }
 
-/// What counts as one address: whoever has an IPv6 address has a /64 of them.
+/// Returns the address to which the limits apply. IPv6 hosts typically control an entire /64
+/// network.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
@@ -210,206 +217,211 @@ fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Everybody who is in, by the name in the certificate.
-pub(crate) struct Guests {
-    table: Mutex<Table>,
-    nodes: Store,
-    clients: Store,
+/// Tracks inbound connections and their memory budgets by certificate name.
+pub(crate) struct ConnectionLimiter {
+    table: Mutex<ConnectionCounts>,
+    nodes: PeerBudgets,
+    clients: PeerBudgets,
 }
 
 #[derive(Default)]
-struct Table {
-    /// Connections of clients and of nodes.
+struct ConnectionCounts {
+    /// The numbers of client and node connections.
     clients: usize,
     nodes: usize,
-    users: HashMap<u128, Entry>,
+    users: HashMap<u128, UserConnections>,
 }
 
-struct Entry {
+struct UserConnections {
     connections: usize,
-    store: Arc<Store>,
+    budget: Arc<PeerBudgets>,
 }
 
-/// The bytes that a certificate, or a class, may hold.
-struct Store {
+/// The request and reply budgets of one certificate or class.
+struct PeerBudgets {
     requests: Arc<Semaphore>,
-    replies: Arc<Stock>,
+    replies: Arc<ByteBudget>,
 }
 
-/// Why there is no seat. Said to the guest.
+/// The reason why a connection was not admitted. It is sent to the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Full {
+pub(crate) enum ConnectionLimitError {
     #[error("too many connections of this user")]
     User,
     #[error("too many connections")]
-    House,
+    Total,
 }
 
-impl Guests {
-    pub(crate) fn new() -> Arc<Guests> {
-        let store = |class: Class| Store {
+impl ConnectionLimiter {
+    pub(crate) fn new() -> Arc<ConnectionLimiter> {
+        let budget = |class: PeerClass| PeerBudgets {
             requests: Arc::new(Semaphore::new(class.request_bytes_all_max())),
-            replies: Stock::new(class.reply_bytes_all_max()),
+            replies: ByteBudget::new(class.reply_bytes_all_max()),
         };
-        let (nodes, clients) = (store(Class::Node), store(Class::Client));
-        Arc::new(Guests { table: Mutex::default(), nodes, clients })
+        let (nodes, clients) = (budget(PeerClass::Node), budget(PeerClass::Client));
+        Arc::new(ConnectionLimiter { table: Mutex::default(), nodes, clients })
     }
 
-    /// A seat for one connection of whoever has this [`crate::Holder::id`].
-    pub(crate) fn seat(self: &Arc<Self>, who: u128, roles: Roles) -> Result<Seat, Full> {
-        let class = Class::of(roles);
+    /// Admits one connection for the user with this [`crate::CertificateHolder::id`].
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        user_id: u128,
+        roles: Roles,
+    ) -> Result<ConnectionPermit, ConnectionLimitError> {
+        let class = PeerClass::from_roles(roles);
         let mut table = self.table.lock();
-        let held = table.users.get(&who).map_or(0, |entry| entry.connections);
-        if held >= CONNECTIONS_PER_USER_MAX {
-            return Err(Full::User);
+        let connections = table.users.get(&user_id).map_or(0, |entry| entry.connections);
+        if connections >= CONNECTIONS_PER_USER_MAX {
+            return Err(ConnectionLimitError::User);
         }
-        let room = match class {
-            Class::Node => CONNECTIONS_MAX,
-            Class::Client => CONNECTIONS_MAX - CONNECTIONS_FOR_NODES,
+        let limit = match class {
+            PeerClass::Node => CONNECTIONS_MAX,
+            PeerClass::Client => CONNECTIONS_MAX - CONNECTIONS_FOR_NODES,
         };
-        if table.clients + table.nodes >= room {
-            return Err(Full::House);
+        if table.clients + table.nodes >= limit {
+            return Err(ConnectionLimitError::Total);
         }
-        *table.of(class) += 1;
-        let entry = table.users.entry(who).or_insert_with(|| Entry {
+        *table.count_mut(class) += 1;
+        let entry = table.users.entry(user_id).or_insert_with(|| UserConnections {
             connections: 0,
-            store: Arc::new(Store {
+            budget: Arc::new(PeerBudgets {
                 requests: Arc::new(Semaphore::new(class.request_bytes_max())),
-                replies: Stock::new(class.reply_bytes_max()),
+                replies: ByteBudget::new(class.reply_bytes_max()),
             }),
         });
         entry.connections += 1;
-        let store = entry.store.clone();
+        let budget = entry.budget.clone();
         drop(table);
-        Ok(Seat { guests: self.clone(), who, class, store })
+        Ok(ConnectionPermit { limiter: self.clone(), user_id, class, budget })
     }
 
-    fn store(&self, class: Class) -> &Store {
+    fn budget(&self, class: PeerClass) -> &PeerBudgets {
         match class {
-            Class::Node => &self.nodes,
-            Class::Client => &self.clients,
+            PeerClass::Node => &self.nodes,
+            PeerClass::Client => &self.clients,
         }
     }
 }
 
-impl Table {
-    fn of(&mut self, class: Class) -> &mut usize {
+impl ConnectionCounts {
+    fn count_mut(&mut self, class: PeerClass) -> &mut usize {
         match class {
-            Class::Node => &mut self.nodes,
-            Class::Client => &mut self.clients,
+            PeerClass::Node => &mut self.nodes,
+            PeerClass::Client => &mut self.clients,
         }
     }
 }
 
-/// A connection's right to be here. Dropping it makes room.
-pub(crate) struct Seat {
-    guests: Arc<Guests>,
-    who: u128,
-    class: Class,
-    store: Arc<Store>,
+/// The permit of one admitted connection. Dropping it releases the slot.
+pub(crate) struct ConnectionPermit {
+    limiter: Arc<ConnectionLimiter>,
+    user_id: u128,
+    class: PeerClass,
+    budget: Arc<PeerBudgets>,
 }
 
-/// Room for the bytes of one request, taken from the certificate's share and from the class's.
-pub(crate) struct RequestRoom {
-    _own: OwnedSemaphorePermit,
+/// Memory reserved for one request from the budgets of the certificate and its class.
+pub(crate) struct RequestPermit {
+    _user: OwnedSemaphorePermit,
     _class: OwnedSemaphorePermit,
 }
 
-/// Room for the bytes of one reply, likewise; a small one takes none.
-pub(crate) struct ReplyRoom {
-    _taken: Option<(Taken, Taken)>,
+/// Memory reserved for one reply from the same two budgets. Small replies need none.
+pub(crate) struct ReplyPermit {
+    _reservations: Option<(ByteReservation, ByteReservation)>,
 }
 
-impl ReplyRoom {
-    pub(crate) fn none() -> ReplyRoom {
-        ReplyRoom { _taken: None }
+impl ReplyPermit {
+    pub(crate) fn none() -> ReplyPermit {
+        ReplyPermit { _reservations: None }
     }
 }
 
-impl Seat {
-    pub(crate) fn class(&self) -> Class {
+impl ConnectionPermit {
+    pub(crate) fn class(&self) -> PeerClass {
         self.class
     }
 
-    /// Waits for room for a request of so many bytes; one that is small needs none. Who waits holds at most its own share,
-    /// always the share first and the class second, so nobody waits in a circle.
-    pub(crate) async fn request_room(&self, bytes: usize) -> Option<RequestRoom> {
+    /// Waits until `bytes` can be reserved for a request. Small requests need no reservation. The
+    /// user's budget is always acquired before the class's, which prevents deadlock, and a waiter
+    /// holds at most its own share.
+    pub(crate) async fn reserve_request(&self, bytes: usize) -> Option<RequestPermit> {
         if bytes <= SMALL_BYTES {
             return None;
         }
-        let bytes = u32::try_from(bytes).expect("caps of frames are far below 4 GiB");
-        let own = self.store.requests.clone().acquire_many_owned(bytes);
-        let own = own.await.expect("never closed");
-        let class = self.guests.store(self.class).requests.clone().acquire_many_owned(bytes);
-        Some(RequestRoom { _own: own, _class: class.await.expect("never closed") })
+        let bytes = u32::try_from(bytes).expect("frame size limits are far below 4 GiB");
+        let user = self.budget.requests.clone().acquire_many_owned(bytes);
+        let user = user.await.expect("never closed");
+        let class = self.limiter.budget(self.class).requests.clone().acquire_many_owned(bytes);
+        Some(RequestPermit { _user: user, _class: class.await.expect("never closed") })
     }
 
-    /// Room for a reply, at once or not at all: it is in memory already.
-    pub(crate) fn reply_room(&self, bytes: usize) -> Option<ReplyRoom> {
+    /// Reserves memory for a reply without waiting, because the reply is already in memory.
+    pub(crate) fn try_reserve_reply(&self, bytes: usize) -> Option<ReplyPermit> {
         if bytes <= SMALL_BYTES {
-            return Some(ReplyRoom::none());
+            return Some(ReplyPermit::none());
         }
-        let own = self.store.replies.take(bytes)?;
-        let class = self.guests.store(self.class).replies.take(bytes)?;
-        Some(ReplyRoom { _taken: Some((own, class)) })
+        let user = self.budget.replies.try_reserve(bytes)?;
+        let class = self.limiter.budget(self.class).replies.try_reserve(bytes)?;
+        Some(ReplyPermit { _reservations: Some((user, class)) })
     }
 
-    /// Waits until the certificate's replies have been taken away at least down to the half of what may wait. Who asks and
-    /// does not listen is not asked for its next question.
-    pub(crate) async fn replies_taken(&self) {
-        self.store.replies.at_most(self.class.reply_bytes_max() / 2).await;
+    /// Waits until the certificate's queued replies use at most half of their budget. This stops
+    /// reading requests from a peer that does not read its replies.
+    pub(crate) async fn wait_for_reply_capacity(&self) {
+        self.budget.replies.wait_until_at_most(self.class.reply_bytes_max() / 2).await;
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut table = self.guests.table.lock();
-        *table.of(self.class) -= 1;
-        let entry = table.users.get_mut(&self.who).expect("seated");
+        let mut table = self.limiter.table.lock();
+        *table.count_mut(self.class) -= 1;
+        let entry = table.users.get_mut(&self.user_id).expect("every permit has an entry");
         entry.connections -= 1;
         if entry.connections == 0 {
-            // bytes that are still held go back to the class by themselves
-            table.users.remove(&self.who);
+            // Outstanding reservations return to the class budget when they are dropped.
+            table.users.remove(&self.user_id);
         }
     }
 }
 
-/// Bytes that may be held. Unlike a semaphore it never reserves for those who wait, so whoever asks for some now gets
-/// what is there.
-struct Stock {
-    most: usize,
-    held: Mutex<usize>,
+/// A byte budget. Unlike a semaphore, it does not reserve capacity for waiters, so an immediate
+/// request gets whatever is available.
+struct ByteBudget {
+    limit: usize,
+    used: Mutex<usize>,
     freed: Notify,
 }
 
-/// Some of a stock. Dropping it gives it back.
-struct Taken {
-    stock: Arc<Stock>,
+/// A reservation from a [`ByteBudget`], released on drop.
+struct ByteReservation {
+    budget: Arc<ByteBudget>,
     bytes: usize,
 }
 
-impl Stock {
-    fn new(most: usize) -> Arc<Stock> {
-        Arc::new(Stock { most, held: Mutex::new(0), freed: Notify::new() })
+impl ByteBudget {
+    fn new(limit: usize) -> Arc<ByteBudget> {
+        Arc::new(ByteBudget { limit, used: Mutex::new(0), freed: Notify::new() })
     }
 
-    fn take(self: &Arc<Self>, bytes: usize) -> Option<Taken> {
-        let mut held = self.held.lock();
-        if bytes > self.most - *held {
+    fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<ByteReservation> {
+        let mut used = self.used.lock();
+        if bytes > self.limit - *used {
             return None;
         }
-        *held += bytes;
-        drop(held);
-        Some(Taken { stock: self.clone(), bytes })
+        *used += bytes;
+        drop(used);
+        Some(ByteReservation { budget: self.clone(), bytes })
     }
 
-    /// Waits until no more than so many are held.
-    async fn at_most(&self, bytes: usize) {
+    /// Waits until at most `bytes` are in use.
+    async fn wait_until_at_most(&self, bytes: usize) {
         loop {
             let freed = self.freed.notified();
             tokio::pin!(freed);
-            freed.as_mut().enable(); // from here on nothing is missed
-            if *self.held.lock() <= bytes {
+            freed.as_mut().enable(); // Register before checking, so that no notification is missed.
+            if *self.used.lock() <= bytes {
                 return;
             }
             freed.await;
@@ -417,10 +429,10 @@ impl Stock {
     }
 }
 
-impl Drop for Taken {
+impl Drop for ByteReservation {
     fn drop(&mut self) {
-        *self.stock.held.lock() -= self.bytes;
-        self.stock.freed.notify_waiters();
+        *self.budget.used.lock() -= self.bytes;
+        self.budget.freed.notify_waiters();
     }
 }
 
@@ -431,11 +443,11 @@ mod tests {
     use super::*;
 
     fn client() -> Roles {
-        Roles::of(&[Role::Client])
+        Roles::new(&[Role::Client])
     }
 
     fn node() -> Roles {
-        Roles::of(&[Role::Node, Role::Client])
+        Roles::new(&[Role::Node, Role::Client])
     }
 
     fn number(number: usize) -> u128 {
@@ -446,25 +458,25 @@ mod tests {
         std::net::Ipv4Addr::from_bits(number).into()
     }
 
-    /// Begins handshakes that are never finished, and gives their numbers and tasks.
+    /// Starts handshakes that never complete, and returns their IDs and tasks.
     fn begin(
         handshakes: &mut Handshakes,
         from: IpAddr,
         count: usize,
-    ) -> Vec<(Number, tokio::task::JoinHandle<()>)> {
+    ) -> Vec<(HandshakeId, tokio::task::JoinHandle<()>)> {
         let one = |_| {
-            let (number, task) = (handshakes.number(from), tokio::spawn(pending()));
-            handshakes.enter(number, task.abort_handle());
+            let (number, task) = (handshakes.next_id(from), tokio::spawn(pending()));
+            handshakes.insert(number, task.abort_handle());
             (number, task)
         };
         (0..count).map(one).collect()
     }
 
-    /// Past its share an address loses its own oldest handshake and nobody else's.
+    /// Handshakes from other addresses are unaffected.
     #[tokio::test]
-    async fn an_address_pushes_out_its_own_oldest() {
+    async fn address_over_its_limit_evicts_its_own_oldest_handshake() {
         let mut handshakes = Handshakes::default();
-        let mut honest = begin(&mut handshakes, address(1), 1);
+        let mut legitimate = begin(&mut handshakes, address(1), 1);
         let flood = begin(&mut handshakes, address(2), HANDSHAKES_PER_ADDRESS_MAX + 3);
         assert_eq!(handshakes.count, 1 + HANDSHAKES_PER_ADDRESS_MAX);
         for (index, (_, task)) in flood.into_iter().enumerate() {
@@ -474,104 +486,108 @@ mod tests {
                 assert!(!task.is_finished());
             }
         }
-        let (first, task) = honest.remove(0);
+        let (first, task) = legitimate.remove(0);
         assert!(!task.is_finished());
-        handshakes.leave(first);
-        handshakes.leave(first); // twice is once
+        handshakes.remove(first);
+        handshakes.remove(first); // Removal is idempotent.
         assert_eq!(handshakes.count, HANDSHAKES_PER_ADDRESS_MAX);
     }
 
-    /// A full table makes room at whoever takes most of it, and never grows. One network of IPv6 is one address.
+    /// The table never exceeds its limit. An IPv6 /64 network counts as one address.
     #[tokio::test]
-    async fn a_full_table_makes_room_where_it_is_crowded() {
+    async fn full_table_evicts_from_busiest_address() {
         let mut handshakes = Handshakes::default();
         let v6 = |host: u128| IpAddr::V6(Ipv6Addr::from_bits((0x2001_0db8 << 96) + host));
-        assert!(!handshakes.want_proof());
-        let honest = begin(&mut handshakes, address(1), 1);
+        assert!(!handshakes.needs_address_validation());
+        let legitimate = begin(&mut handshakes, address(1), 1);
         for host in 0..2 * HANDSHAKES_PER_ADDRESS_MAX as u128 {
             begin(&mut handshakes, v6(host), 1);
         }
         assert_eq!(handshakes.count, 1 + HANDSHAKES_PER_ADDRESS_MAX);
-        assert!(handshakes.want_proof());
+        assert!(handshakes.needs_address_validation());
         for many in 0..2 * HANDSHAKES_MAX as u32 {
             begin(&mut handshakes, address(1000 + many / 60), 1);
             assert!(handshakes.count <= HANDSHAKES_MAX);
         }
         assert_eq!(handshakes.count, HANDSHAKES_MAX);
-        assert_eq!(handshakes.begun.values().map(VecDeque::len).sum::<usize>(), HANDSHAKES_MAX);
+        assert_eq!(handshakes.pending.values().map(VecDeque::len).sum::<usize>(), HANDSHAKES_MAX);
         tokio::task::yield_now().await;
-        assert!(!honest[0].1.is_finished(), "its address was never crowded");
+        assert!(!legitimate[0].1.is_finished(), "its address was never the busiest");
     }
 
-    /// One certificate takes its share and no more; the others and itself get in again as seats come free.
+    /// Other users are unaffected, and the user is admitted again once a permit is released.
     #[test]
-    fn one_certificate_cannot_take_all_seats() {
-        let guests = Guests::new();
-        let mut seats: Vec<Seat> = (0..CONNECTIONS_PER_USER_MAX)
-            .map(|_| guests.seat(number(1), client()).unwrap())
+    fn one_user_cannot_exceed_its_connection_limit() {
+        let limiter = ConnectionLimiter::new();
+        let mut permits: Vec<ConnectionPermit> = (0..CONNECTIONS_PER_USER_MAX)
+            .map(|_| limiter.admit(number(1), client()).unwrap())
             .collect();
-        assert_eq!(guests.seat(number(1), client()).err(), Some(Full::User));
-        assert!(guests.seat(number(2), client()).is_ok());
-        seats.pop();
-        assert!(guests.seat(number(1), client()).is_ok());
-        drop(seats);
-        let table = guests.table.lock();
+        assert_eq!(limiter.admit(number(1), client()).err(), Some(ConnectionLimitError::User));
+        assert!(limiter.admit(number(2), client()).is_ok());
+        permits.pop();
+        assert!(limiter.admit(number(1), client()).is_ok());
+        drop(permits);
+        let table = limiter.table.lock();
         assert_eq!((table.clients, table.nodes, table.users.len()), (0, 0, 0));
     }
 
-    /// However many clients come, the seats for nodes stay free; and when all are taken nobody gets in.
+    /// Once the reserved permits are also used, nodes are rejected too.
     #[test]
-    fn clients_leave_room_for_nodes() {
-        let guests = Guests::new();
-        let mut seats = Vec::new();
-        while let Ok(seat) = guests.seat(number(seats.len() / 100), client()) {
-            seats.push(seat);
+    fn clients_cannot_use_permits_reserved_for_nodes() {
+        let limiter = ConnectionLimiter::new();
+        let mut permits = Vec::new();
+        while let Ok(permit) = limiter.admit(number(permits.len() / 100), client()) {
+            permits.push(permit);
         }
-        assert_eq!(seats.len(), CONNECTIONS_MAX - CONNECTIONS_FOR_NODES);
-        assert_eq!(guests.seat(number(9999), client()).err(), Some(Full::House));
-        while let Ok(seat) = guests.seat(number(seats.len() / 100), node()) {
-            seats.push(seat);
+        assert_eq!(permits.len(), CONNECTIONS_MAX - CONNECTIONS_FOR_NODES);
+        assert_eq!(limiter.admit(number(9999), client()).err(), Some(ConnectionLimitError::Total));
+        while let Ok(permit) = limiter.admit(number(permits.len() / 100), node()) {
+            permits.push(permit);
         }
-        assert_eq!(seats.len(), CONNECTIONS_MAX);
-        assert_eq!(guests.seat(number(9999), node()).err(), Some(Full::House));
+        assert_eq!(permits.len(), CONNECTIONS_MAX);
+        assert_eq!(limiter.admit(number(9999), node()).err(), Some(ConnectionLimitError::Total));
     }
 
-    /// Bytes of requests: past the share the next one waits until one is done, and a small one never does. Another
-    /// certificate has a share of its own.
+    /// Small requests never wait, and another certificate has its own budget.
     #[tokio::test]
-    async fn requests_wait_for_room() {
-        let guests = Guests::new();
-        let (one, other) =
-            (guests.seat(number(1), client()).unwrap(), guests.seat(number(2), client()).unwrap());
-        let most = Class::Client.request_bytes_max();
-        let whole = one.request_room(most).await;
-        assert!(whole.is_some());
-        let next = one.request_room(SMALL_BYTES + 1);
+    async fn request_over_budget_waits_until_memory_is_released() {
+        let limiter = ConnectionLimiter::new();
+        let (one, other) = (
+            limiter.admit(number(1), client()).unwrap(),
+            limiter.admit(number(2), client()).unwrap(),
+        );
+        let limit = PeerClass::Client.request_bytes_max();
+        let full_budget = one.reserve_request(limit).await;
+        assert!(full_budget.is_some());
+        let next = one.reserve_request(SMALL_BYTES + 1);
         tokio::pin!(next);
         let waits =
             tokio::select! { biased; _ = &mut next => false, () = std::future::ready(()) => true };
         assert!(waits);
-        assert!(one.request_room(SMALL_BYTES).await.is_none());
-        assert!(other.request_room(most).await.is_some());
-        drop(whole);
+        assert!(one.reserve_request(SMALL_BYTES).await.is_none());
+        assert!(other.reserve_request(limit).await.is_some());
+        drop(full_budget);
         assert!(next.await.is_some());
     }
 
-    /// Bytes of replies: past the share there is no room, also not for another connection of the same certificate, and
-    /// whoever waits for the half hears of it.
+    /// The budget is shared by all connections of a certificate. Waiters wake when usage drops to
+    /// half.
     #[tokio::test]
-    async fn replies_have_room_or_not() {
-        let guests = Guests::new();
-        let (one, same) =
-            (guests.seat(number(1), client()).unwrap(), guests.seat(number(1), client()).unwrap());
-        let most = Class::Client.reply_bytes_max();
-        let half = one.reply_room(most / 2).unwrap();
-        one.replies_taken().await;
-        let rest = same.reply_room(most / 2).unwrap();
-        assert!(
-            one.reply_room(SMALL_BYTES + 1).is_none() && same.reply_room(SMALL_BYTES).is_some()
+    async fn reply_over_budget_is_rejected() {
+        let limiter = ConnectionLimiter::new();
+        let (one, same) = (
+            limiter.admit(number(1), client()).unwrap(),
+            limiter.admit(number(1), client()).unwrap(),
         );
-        let taken = one.replies_taken();
+        let limit = PeerClass::Client.reply_bytes_max();
+        let half = one.try_reserve_reply(limit / 2).unwrap();
+        one.wait_for_reply_capacity().await;
+        let rest = same.try_reserve_reply(limit / 2).unwrap();
+        assert!(
+            one.try_reserve_reply(SMALL_BYTES + 1).is_none()
+                && same.try_reserve_reply(SMALL_BYTES).is_some()
+        );
+        let taken = one.wait_for_reply_capacity();
         tokio::pin!(taken);
         let waits = tokio::select! { biased; () = &mut taken => false, () = std::future::ready(()) => true };
         assert!(waits);
@@ -579,16 +595,17 @@ mod tests {
         taken.await;
     }
 
-    /// A class has less than all its certificates could have, and the classes do not take from each other.
+    /// The class limit is lower than the sum of the per-certificate limits.
     #[test]
-    fn classes_are_bounded_apart() {
-        let guests = Guests::new();
-        let most = Class::Client.reply_bytes_max();
-        let seats: Vec<Seat> =
-            (0..10).map(|who| guests.seat(number(who), client()).unwrap()).collect();
-        let rooms: Vec<ReplyRoom> = seats.iter().filter_map(|seat| seat.reply_room(most)).collect();
-        assert_eq!(rooms.len(), Class::Client.reply_bytes_all_max() / most);
-        let node = guests.seat(number(99), node()).unwrap();
-        assert!(node.reply_room(Class::Node.reply_bytes_max()).is_some());
+    fn client_and_node_classes_have_separate_budgets() {
+        let limiter = ConnectionLimiter::new();
+        let limit = PeerClass::Client.reply_bytes_max();
+        let permits: Vec<ConnectionPermit> =
+            (0..10).map(|user_id| limiter.admit(number(user_id), client()).unwrap()).collect();
+        let reservations: Vec<ReplyPermit> =
+            permits.iter().filter_map(|permit| permit.try_reserve_reply(limit)).collect();
+        assert_eq!(reservations.len(), PeerClass::Client.reply_bytes_all_max() / limit);
+        let node = limiter.admit(number(99), node()).unwrap();
+        assert!(node.try_reserve_reply(PeerClass::Node.reply_bytes_max()).is_some());
     }
 }

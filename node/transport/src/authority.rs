@@ -1,7 +1,7 @@
-//! The cluster's own certificate authority.
+//! The cluster's certificate authority.
 //!
-//! It signs a certificate per node, client and operator, and signs them again when their time is nearly over. There is no
-//! mode without certificates: the local testnet makes an authority in a moment, so nobody needs one.
+//! It issues and renews the certificates of nodes, clients and operators. There is no mode without
+//! certificates, because even a local testnet can create an authority instantly.
 
 use std::{
     fs,
@@ -25,9 +25,9 @@ use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude
 
 use crate::{
     IdentityError,
-    holder::{Holder, SUBJECT, new_serial},
-    identity::{certificate_in, check_private, node_name, read, role_name, signed_by},
-    issued::{Issued, REGISTER},
+    holder::{CertificateHolder, SUBJECT, new_serial},
+    identity::{check_private, node_name, read, read_certificate, role_name, signed_by},
+    issued::{IssuedCertificate, REGISTER},
     removal_record,
     validity::Validity,
 };
@@ -36,13 +36,14 @@ use crate::{
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
-    /// As it was made or found, for whoever wants a copy.
+    /// The certificate in its original PEM form.
     pem: String,
-    /// Where it is written down what was signed: beside the key, as soon as that lies somewhere.
+    /// The path of the register of issued certificates, next to the key. Unset until the key has a
+    /// path.
     register: OnceLock<PathBuf>,
 }
 
-/// Why a certificate could not be made.
+/// An error from creating or renewing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
     /// A file cannot be written.
@@ -50,46 +51,49 @@ pub enum AuthorityError {
     Write {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// The key or certificate could not be made.
-    #[error("cannot make a certificate: {0}")]
-    Make(#[from] rcgen::Error),
-    /// A file that is needed cannot be used.
+    /// Key or certificate generation failed.
+    #[error("cannot generate a certificate: {0}")]
+    Generate(#[from] rcgen::Error),
+    /// A required file is unusable.
     #[error(transparent)]
     File(#[from] IdentityError),
-    /// The record of revocations beside the key cannot be read.
+    /// The removal record next to the key cannot be read.
     #[error(transparent)]
     Record(#[from] removal_record::RecordError),
-    /// A certificate that shall be renewed is another authority's.
+    /// The certificate to renew was issued by another authority.
     #[error("{} was not signed by this cluster's authority: {reason}", path.display())]
     Foreign {
         /// The certificate.
         path: PathBuf,
-        /// In the words of who checks signatures.
+        /// The verifier's error message.
         reason: String,
     },
-    /// The certificate would be good for longer than its authority.
-    #[error("the authority itself expires before that, in {days_left} days; ask for fewer days")]
+    /// The certificate would expire after its authority.
+    #[error(
+        "the requested validity is too long: the authority itself expires in {days_left} \
+             days; specify fewer days"
+    )]
     Outlives {
-        /// Whole days that the authority has left.
+        /// The authority's remaining validity in full days.
         days_left: u64,
     },
 }
 
 impl Authority {
-    /// A new authority, good for ten years, named after the cluster.
+    /// Creates an authority that is named after the cluster and valid for ten years.
     ///
     /// # Errors
-    /// [`AuthorityError::Make`] if the system gives no randomness.
+    /// [`AuthorityError::Generate`] if the system's random source fails.
     pub fn create(cluster: &str) -> Result<Self, AuthorityError> {
         let mut params = CertificateParams::new(Vec::<String>::new())?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        // rcgen's defaults are one fixed name for everybody and a validity of two thousand years
-        params.distinguished_name = named(&format!("atoll authority of {cluster}"));
-        valid_for(&mut params, Duration::from_secs(10 * 365 * 86_400));
+        // By default, rcgen uses one fixed name and a validity of two thousand years.
+        params.distinguished_name = distinguished_name(&format!("atoll authority of {cluster}"));
+        set_validity(&mut params, Duration::from_secs(10 * 365 * 86_400));
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?;
         Ok(Authority {
@@ -100,16 +104,14 @@ impl Authority {
         })
     }
 
-    /// The authority whose certificate and key lie here. The key must be readable by its owner only.
+    /// Loads an authority from its certificate and key. The key must be readable only by its owner.
     ///
     /// # Errors
-    /// [`AuthorityError::File`]: the files are missing, exposed, damaged, or do not belong together.
+    /// [`AuthorityError::File`] if the files are missing, too permissive, corrupt or mismatched.
     pub fn open(certificate: &Path, key: &Path) -> Result<Self, AuthorityError> {
         check_private(key)?;
-        let unusable = |path: &Path, what: &'static str, reason: String| IdentityError::Unusable {
-            path: path.into(),
-            what,
-            reason,
+        let unusable = |path: &Path, expected: &'static str, reason: String| {
+            IdentityError::Unusable { path: path.into(), expected, reason }
         };
         let pair = String::from_utf8_lossy(&read(key)?).into_owned();
         let pair = KeyPair::from_pem(&pair)
@@ -117,11 +119,11 @@ impl Authority {
         let pem = String::from_utf8_lossy(&read(certificate)?).into_owned();
         let der = CertificateDer::from_pem_slice(pem.as_bytes())
             .map_err(|error| unusable(certificate, "certificate", error.to_string()))?;
-        let ours = ParsedCertificate::try_from(&der)
+        let certified_key = ParsedCertificate::try_from(&der)
             .map_err(|error| unusable(certificate, "certificate", error.to_string()))?
             .subject_public_key_info()
             .to_vec();
-        if ours != pair.subject_public_key_info() {
+        if certified_key != pair.subject_public_key_info() {
             let (certificate, key) = (certificate.into(), key.into());
             return Err(IdentityError::OtherKey { certificate, key }.into());
         }
@@ -131,7 +133,7 @@ impl Authority {
         Ok(Authority { issuer, certificate: der, pem, register })
     }
 
-    /// Writes its certificate, which everybody may read.
+    /// Writes the authority's certificate as a world-readable file.
     ///
     /// # Errors
     /// [`AuthorityError::Write`].
@@ -139,7 +141,8 @@ impl Authority {
         write(path, &self.pem, 0o644)
     }
 
-    /// Writes its key, readable by its owner only. Whoever has it can make nodes and operators of the cluster.
+    /// Writes the authority's key, readable only by its owner. The key allows issuing node and
+    /// operator certificates.
     ///
     /// # Errors
     /// [`AuthorityError::Write`].
@@ -148,37 +151,38 @@ impl Authority {
         write(path, &self.issuer.key().serialize_pem(), 0o600)
     }
 
-    /// Signs a certificate for a node: it may accept and open connections, and is known as that node.
+    /// Issues a certificate that identifies a node and is valid for inbound and outbound
+    /// connections.
     ///
     /// # Errors
     /// See [`AuthorityError`].
     pub fn issue_node(
         &self,
         node: NodeId,
-        valid: Duration,
+        validity_period: Duration,
         certificate: &Path,
         key: &Path,
     ) -> Result<(), AuthorityError> {
         let names = vec![role_name(Role::Node), node_name(node)];
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(names, &node.to_string(), usages, valid, certificate, key)
+        self.issue(names, &node.to_string(), usages, validity_period, certificate, key)
     }
 
-    /// Signs a certificate for somebody who opens connections in these roles.
+    /// Issues a client certificate with the given roles and the name `user`.
     ///
     /// # Errors
     /// See [`AuthorityError`].
     pub fn issue_user(
         &self,
         roles: &[Role],
-        valid: Duration,
+        validity_period: Duration,
         certificate: &Path,
         key: &Path,
     ) -> Result<(), AuthorityError> {
-        self.issue_user_named("user", roles, valid, certificate, key)
+        self.issue_user_named("user", roles, validity_period, certificate, key)
     }
 
-    /// The same for one of several users: grants are given to this name.
+    /// Issues a client certificate with the given roles and name. Grants refer to this name.
     ///
     /// # Errors
     /// See [`AuthorityError`].
@@ -186,61 +190,66 @@ impl Authority {
         &self,
         name: &str,
         roles: &[Role],
-        valid: Duration,
+        validity_period: Duration,
         certificate: &Path,
         key: &Path,
     ) -> Result<(), AuthorityError> {
         let names = roles.iter().map(|role| role_name(*role)).collect();
         let usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(names, name, usages, valid, certificate, key)
+        self.issue(names, name, usages, validity_period, certificate, key)
     }
 
-    /// Signs a certificate again: the same names and purposes, valid from now on, in its place. Gives its new end.
+    /// Replaces a certificate with one that has the same names and usages and is valid from now.
+    /// Returns its expiry time.
     ///
-    /// The key stays unless `new_key` names a file for another one. Keeping it has three advantages: the key need not be
-    /// here, one file is replaced and so there is no moment in which certificate and key do not fit, and a node that is
-    /// restarted later can still end the connections of its former life, because its reset key comes from its key. A new
-    /// key is for one that others may have seen.
+    /// The key is reused unless `new_key` gives a path for a new one. Reuse has three advantages:
+    /// the key does not need to be available here; only one file changes, so certificate and key
+    /// never mismatch; and a node that restarts later can still reset the connections of its
+    /// previous process, because the reset key derives from the private key. Use a new key if the
+    /// old one may be compromised.
     ///
     /// # Errors
-    /// See [`AuthorityError`]; the certificate must be one of this authority.
+    /// See [`AuthorityError`]. The certificate must have been issued by this authority.
     pub fn renew(
         &self,
         certificate: &Path,
         new_key: Option<&Path>,
-        valid: Duration,
+        validity_period: Duration,
     ) -> Result<SystemTime, AuthorityError> {
-        let former = certificate_in(certificate)?;
+        let previous = read_certificate(certificate)?;
         let unusable = |reason: String| {
             AuthorityError::File(IdentityError::Unusable {
                 path: certificate.into(),
-                what: "certificate",
+                expected: "certificate",
                 reason,
             })
         };
         let (_, parsed) =
-            X509Certificate::from_der(&former).map_err(|error| unusable(error.to_string()))?;
-        let validity = Validity::of(&former).ok_or_else(|| unusable("no dates".into()))?;
-        signed_by(&former, &self.certificate, validity)
+            X509Certificate::from_der(&previous).map_err(|error| unusable(error.to_string()))?;
+        let validity = Validity::from_certificate(&previous)
+            .ok_or_else(|| unusable("no valid validity period".into()))?;
+        signed_by(&previous, &self.certificate, validity)
             .map_err(|reason| AuthorityError::Foreign { path: certificate.into(), reason })?;
-        let holder = Holder::of(&former).ok_or_else(|| unusable("no valid user name".into()))?;
+        let holder = CertificateHolder::from_certificate(&previous)
+            .ok_or_else(|| unusable("no valid user name".into()))?;
         let mut names = names_in(&parsed);
         // A revoked key may have been stolen, so only a new key ends a revocation.
         if new_key.is_some() {
             holder.names().try_for_each(|name| self.list_revocations(name, &mut names))?;
         }
         let mut params = CertificateParams::new(names)?;
-        params.distinguished_name = named(&format!("{SUBJECT}{}", holder.name));
+        params.distinguished_name = distinguished_name(&format!("{SUBJECT}{}", holder.name));
         params.extended_key_usages = usages_in(&parsed);
         let (signed, expires) = match new_key {
             None => {
                 let public = SubjectPublicKeyInfo::from_der(parsed.public_key().raw)?;
-                self.sign(params, &public, valid)?
+                self.sign(params, &public, validity_period)?
             }
             Some(path) => {
                 let pair = KeyPair::generate()?;
-                let signed = self.sign(params, &pair, valid)?;
-                // the key first: whoever sees the new certificate finds the key that belongs to it
+                let signed = self.sign(params, &pair, validity_period)?;
+                // Write the key first, so that a reader of the new certificate finds the matching
+                // key.
                 write(path, &pair.serialize_pem(), 0o600)?;
                 signed
             }
@@ -253,7 +262,7 @@ impl Authority {
     /// that they do not apply to that certificate.
     fn list_revocations(&self, name: &str, names: &mut Vec<String>) -> Result<(), AuthorityError> {
         let Some(register) = self.register.get() else { return Ok(()) };
-        let recorded = removal_record::load_any(removal_record::folder_of(register))?;
+        let recorded = removal_record::load_any(removal_record::parent_dir(register))?;
         for id in recorded.revocations_of(name).map(|id| id.to_string()) {
             if !names.contains(&id) {
                 names.push(id);
@@ -267,16 +276,16 @@ impl Authority {
         mut names: Vec<String>,
         name: &str,
         usages: Vec<ExtendedKeyUsagePurpose>,
-        valid: Duration,
+        validity_period: Duration,
         certificate: &Path,
         key: &Path,
     ) -> Result<(), AuthorityError> {
         self.list_revocations(name, &mut names)?;
         let mut params = CertificateParams::new(names)?;
-        params.distinguished_name = named(&format!("{SUBJECT}{name}"));
+        params.distinguished_name = distinguished_name(&format!("{SUBJECT}{name}"));
         params.extended_key_usages = usages;
         let pair = KeyPair::generate()?;
-        let (signed, _) = self.sign(params, &pair, valid)?;
+        let (signed, _) = self.sign(params, &pair, validity_period)?;
         write(key, &pair.serialize_pem(), 0o600)?;
         write(certificate, &signed, 0o644)
     }
@@ -285,27 +294,31 @@ impl Authority {
         &self,
         mut params: CertificateParams,
         public: &impl PublicKeyData,
-        valid: Duration,
+        validity_period: Duration,
     ) -> Result<(String, SystemTime), AuthorityError> {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         let serial = new_serial().map_err(|_| rcgen::Error::RingUnspecified)?;
         params.serial_number = Some(SerialNumber::from_slice(&serial));
-        valid_for(&mut params, valid);
+        set_validity(&mut params, validity_period);
         let expires = SystemTime::from(params.not_after);
-        if let Some(ours) = Validity::of(&self.certificate)
-            && expires > ours.until
+        if let Some(authority_validity) = Validity::from_certificate(&self.certificate)
+            && expires > authority_validity.until
         {
-            let left = ours.until.duration_since(SystemTime::now()).unwrap_or_default();
-            return Err(AuthorityError::Outlives { days_left: left.as_secs() / 86_400 });
+            let remaining =
+                authority_validity.until.duration_since(SystemTime::now()).unwrap_or_default();
+            return Err(AuthorityError::Outlives { days_left: remaining.as_secs() / 86_400 });
         }
         let signed = params.signed_by(public, &self.issuer)?;
-        if let (Some(register), Some(holder)) = (self.register.get(), Holder::of(signed.der())) {
-            let Holder { name, roles, serial, issued_after, .. } = holder;
+        if let (Some(register), Some(holder)) =
+            (self.register.get(), CertificateHolder::from_certificate(signed.der()))
+        {
+            let CertificateHolder { name, roles, serial, issued_after, .. } = holder;
             let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             let signed_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-            let issued = Issued { name, roles, serial, signed_ms, until: expires, issued_after };
+            let issued =
+                IssuedCertificate { name, roles, serial, signed_ms, until: expires, issued_after };
             let failed = |source| AuthorityError::Write { path: register.clone(), source };
-            issued.enter(register).map_err(failed)?;
+            issued.append_to(register).map_err(failed)?;
         }
         Ok((signed.pem(), expires))
     }
@@ -315,34 +328,34 @@ pub(crate) fn names_in(certificate: &X509Certificate<'_>) -> Vec<String> {
     let Ok(Some(names)) = certificate.subject_alternative_name() else { return Vec::new() };
     let dns = |name: &GeneralName<'_>| match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
-        _ => None, // we issue no others
+        _ => None, // Atoll issues only DNS names.
     };
     names.value.general_names.iter().filter_map(dns).collect()
 }
 
 fn usages_in(certificate: &X509Certificate<'_>) -> Vec<ExtendedKeyUsagePurpose> {
     let Ok(Some(usages)) = certificate.extended_key_usage() else { return Vec::new() };
-    let held = [
+    let candidates = [
         (usages.value.server_auth, ExtendedKeyUsagePurpose::ServerAuth),
         (usages.value.client_auth, ExtendedKeyUsagePurpose::ClientAuth),
     ];
-    held.into_iter().filter(|(held, _)| *held).map(|(_, usage)| usage).collect()
+    candidates.into_iter().filter(|(is_set, _)| *is_set).map(|(_, usage)| usage).collect()
 }
 
-fn named(name: &str) -> DistinguishedName {
+fn distinguished_name(name: &str) -> DistinguishedName {
     let mut full = DistinguishedName::new();
     full.push(DnType::CommonName, name);
     full
 }
 
-/// From an hour ago, so that a clock that is a little behind does not refuse it.
-fn valid_for(params: &mut CertificateParams, valid: Duration) {
+/// Sets the validity period, backdated by an hour to tolerate clock skew.
+fn set_validity(params: &mut CertificateParams, validity_period: Duration) {
     let now = time::OffsetDateTime::now_utc();
     params.not_before = now - time::Duration::hours(1);
-    params.not_after = now + valid;
+    params.not_after = now + validity_period;
 }
 
-/// Writes a file that never exists with wider permissions than it shall have.
+/// Writes a file atomically, without ever giving it wider permissions than `mode`.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
     use std::os::unix::fs::OpenOptionsExt as _;
     let write = || {

@@ -1,8 +1,9 @@
-//! The socket of a node that may be broken on purpose: what a link's faults say, done to its datagrams.
+//! A UDP socket wrapper that applies link faults to outgoing datagrams.
 //!
-//! It stands between QUIC and the real socket, and only in a node that was started with `--allow-faults`. What goes to an
-//! address without faults passes as it is. Of the rest each datagram has a [`Fate`]: it is lost, or leaves when its time
-//! has come, from a queue with a task of its own. Everything happens on the sender's side; what is received passes.
+//! It sits between QUIC and the real socket, and is used only on nodes started with
+//! `--allow-faults`. Datagrams to addresses without faults pass through. Every other datagram gets
+//! a [`DatagramOutcome`]: it is dropped, or queued and sent by a background task at its scheduled
+//! time. Incoming datagrams are never affected.
 
 use std::{
     cmp::Reverse,
@@ -22,38 +23,38 @@ use quinn::{
 };
 use tokio::{sync::Notify, task::JoinHandle};
 
-use crate::link_faults::{Fate, LinkFaults};
+use crate::link_faults::{DatagramOutcome, LinkFaults};
 
-/// Datagrams that wait for their time, on all links together: some twenty megabytes of them. What does not fit is lost, as in
-/// a router.
-const WAITING_MAX: usize = 16 << 10;
+/// Maximum number of delayed datagrams over all links, about 20 MB. Excess datagrams are dropped,
+/// as in a router.
+const DELAYED_MAX: usize = 16 << 10;
 
 /// A socket with faults.
 #[derive(Debug)]
 pub(crate) struct FaultySocket {
     socket: Arc<dyn AsyncUdpSocket>,
     faults: Arc<LinkFaults>,
-    waiting: Arc<Waiting>,
-    /// Sends what has waited.
+    delayed: Arc<DelayQueue>,
+    /// The task that sends delayed datagrams.
     sender: JoinHandle<()>,
 }
 
-/// Datagrams that wait for their time.
+/// The datagrams that are waiting for their send time.
 #[derive(Debug, Default)]
-struct Waiting {
-    queue: Mutex<Queue>,
-    /// The queue has another first.
+struct DelayQueue {
+    queue: Mutex<DelayHeap>,
+    /// Notified when the earliest datagram changes.
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct DelayHeap {
     datagrams: BinaryHeap<Reverse<Datagram>>,
-    /// How many there ever were: of those with one time the first goes first.
+    /// A sequence number that keeps datagrams with equal send times in order.
     count: u64,
 }
 
-/// A datagram with a time. Ordered by that.
+/// A delayed datagram, ordered by send time.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Datagram {
     at_micros: u64,
@@ -65,24 +66,24 @@ struct Datagram {
 }
 
 impl FaultySocket {
-    /// Puts faults before a socket. Must be called inside a runtime.
+    /// Wraps a socket. Must be called inside a Tokio runtime.
     pub(crate) fn new(socket: Arc<dyn AsyncUdpSocket>, faults: Arc<LinkFaults>) -> Self {
-        let waiting = Arc::new(Waiting::default());
-        let sender = tokio::spawn(send_in_time(socket.clone(), faults.clone(), waiting.clone()));
-        FaultySocket { socket, faults, waiting, sender }
+        let delayed = Arc::new(DelayQueue::default());
+        let sender = tokio::spawn(send_delayed(socket.clone(), faults.clone(), delayed.clone()));
+        FaultySocket { socket, faults, delayed, sender }
     }
 
-    /// One datagram, which is lost, sent, or told to wait. QUIC takes it for sent in any case.
-    fn meet(&self, one: &Transmit<'_>) -> io::Result<()> {
-        let Fate::Arrives { at_micros, twice } =
-            self.faults.fate(one.destination, one.contents.len())
+    /// Drops, sends or delays one datagram. QUIC considers it sent in all cases.
+    fn send_with_faults(&self, datagram: &Transmit<'_>) -> io::Result<()> {
+        let DatagramOutcome::Arrives { at_micros, duplicated } =
+            self.faults.delivery(datagram.destination, datagram.contents.len())
         else {
             return Ok(());
         };
-        let is_due = at_micros <= self.faults.micros(tokio::time::Instant::now());
-        for _ in 0..1 + usize::from(twice) {
-            if is_due {
-                match self.socket.try_send(one) {
+        let is_ready = at_micros <= self.faults.micros(tokio::time::Instant::now());
+        for _ in 0..1 + usize::from(duplicated) {
+            if is_ready {
+                match self.socket.try_send(datagram) {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                     sent => {
                         sent?;
@@ -90,7 +91,7 @@ impl FaultySocket {
                     }
                 }
             }
-            self.waiting.push(at_micros, one);
+            self.delayed.push(at_micros, datagram);
         }
         Ok(())
     }
@@ -108,13 +109,13 @@ impl AsyncUdpSocket for FaultySocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if !self.faults.touches(transmit.destination) {
+        if !self.faults.has_faults(transmit.destination) {
             return self.socket.try_send(transmit);
         }
-        // what QUIC hands over may be several datagrams, of one length but for the last
+        // A transmit may contain several datagrams. All but the last have the same length.
         let length = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         for contents in transmit.contents.chunks(length) {
-            self.meet(&Transmit {
+            self.send_with_faults(&Transmit {
                 destination: transmit.destination,
                 ecn: transmit.ecn,
                 contents,
@@ -151,10 +152,10 @@ impl AsyncUdpSocket for FaultySocket {
     }
 }
 
-impl Waiting {
-    fn push(&self, at_micros: u64, one: &Transmit<'_>) {
+impl DelayQueue {
+    fn push(&self, at_micros: u64, datagram: &Transmit<'_>) {
         let mut queue = self.queue.lock();
-        if queue.datagrams.len() >= WAITING_MAX {
+        if queue.datagrams.len() >= DELAYED_MAX {
             return;
         }
         let is_first =
@@ -164,10 +165,10 @@ impl Waiting {
         queue.datagrams.push(Reverse(Datagram {
             at_micros,
             number,
-            to: one.destination,
-            from: one.src_ip,
-            ecn: one.ecn.map(|ecn| ecn as u8),
-            contents: one.contents.to_vec(),
+            to: datagram.destination,
+            from: datagram.src_ip,
+            ecn: datagram.ecn.map(|ecn| ecn as u8),
+            contents: datagram.contents.to_vec(),
         }));
         drop(queue);
         if is_first {
@@ -175,12 +176,13 @@ impl Waiting {
         }
     }
 
-    /// The next one, if its time has come; else when that will be, if there is one.
+    /// Removes the earliest datagram if it is ready. Otherwise returns its send time, if there is
+    /// one.
     fn pop(&self, now_micros: u64) -> Result<Datagram, Option<u64>> {
         let mut queue = self.queue.lock();
         match queue.datagrams.peek() {
             Some(Reverse(first)) if first.at_micros <= now_micros => {
-                Ok(queue.datagrams.pop().expect("was there").0)
+                Ok(queue.datagrams.pop().expect("the heap is not empty").0)
             }
             first => Err(first.map(|Reverse(first)| first.at_micros)),
         }
@@ -199,18 +201,18 @@ impl Datagram {
     }
 }
 
-/// Sends each datagram when its time has come. What is on its way to a node when the link is cut is lost with it.
-async fn send_in_time(
+/// Sends each datagram at its scheduled time, or drops it if its link has been cut in the meantime.
+async fn send_delayed(
     socket: Arc<dyn AsyncUdpSocket>,
     faults: Arc<LinkFaults>,
-    waiting: Arc<Waiting>,
+    delayed: Arc<DelayQueue>,
 ) {
     let mut poller = socket.clone().create_io_poller();
     loop {
-        match waiting.pop(faults.micros(tokio::time::Instant::now())) {
+        match delayed.pop(faults.micros(tokio::time::Instant::now())) {
             Ok(datagram) if faults.is_cut(datagram.to) => {}
             Ok(datagram) => {
-                // an error is what a network does to a datagram; QUIC will notice that it was lost
+                // Send errors count as packet loss, which QUIC detects.
                 while let Err(error) = socket.try_send(&datagram.transmit())
                     && error.kind() == io::ErrorKind::WouldBlock
                 {
@@ -220,15 +222,17 @@ async fn send_in_time(
                 }
             }
             Err(next) => {
-                let in_time = async {
+                let timer = async {
                     match next {
-                        Some(at_micros) => tokio::time::sleep_until(faults.moment(at_micros)).await,
+                        Some(at_micros) => {
+                            tokio::time::sleep_until(faults.instant(at_micros)).await
+                        }
                         None => std::future::pending().await,
                     }
                 };
                 tokio::select! { biased;
-                    () = waiting.changed.notified() => {}
-                    () = in_time => {}
+                    () = delayed.changed.notified() => {}
+                    () = timer => {}
                 }
             }
         }

@@ -1,11 +1,11 @@
-//! The holder of a certificate: who speaks on a connection, as the authority has written it down.
+//! The identity of a peer, as stated in its certificate.
 
 use std::{
     iter,
     sync::{Arc, OnceLock},
 };
 
-use atoll_wire::{Access, Principal, RevocationId, Role, Roles, Serial};
+use atoll_wire::{AccessControl, Principal, RevocationId, Role, Roles, Serial};
 use rustls::{crypto::GetRandomFailed, pki_types::CertificateDer};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer as _};
 
@@ -14,44 +14,52 @@ use crate::{
     identity::{role_name, roles_of},
 };
 
-/// What stands before the name in each certificate.
+/// The prefix of the common name in each certificate.
 pub(crate) const SUBJECT: &str = "atoll ";
 
 /// Length of the serial numbers that Atoll issues.
 const SERIAL_BYTES: usize = 16;
 
-/// Whose certificate it is.
+/// The identity in a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holder {
-    /// The user, or the node: `n3`.
+pub struct CertificateHolder {
+    /// The user name, or a node name such as `n3`.
     pub name: String,
-    /// What it may speak as.
+    /// The roles in which the holder may act.
     pub roles: Roles,
-    /// Of this certificate alone.
+    /// The certificate's serial number.
     pub serial: Serial,
-    /// Other names by which the certificate can be revoked: its common names as
-    /// [`Principal::of_common_name`] writes them, and the nodes that it is valid for.
+    /// Other names by which the certificate can be revoked: its common names as normalized by
+    /// [`Principal::from_common_name`], and the nodes that it is valid for.
     pub aliases: Vec<String>,
     /// The revocations that the certificate lists, and that therefore do not apply to it.
     pub issued_after: Vec<RevocationId>,
-    /// Equal for equal names and for no others.
+    /// A hash of the name.
     pub id: u128,
 }
 
-impl Holder {
-    /// Somebody of this name with a certificate that was never signed.
-    pub fn named(name: &str, roles: Roles) -> Arc<Holder> {
-        let id = id_of(name);
+impl CertificateHolder {
+    /// Creates an identity that is not backed by a real certificate.
+    pub fn named(name: &str, roles: Roles) -> Arc<CertificateHolder> {
+        let id = name_hash(name);
         let (aliases, issued_after) = (Vec::new(), Vec::new());
-        Arc::new(Holder { name: name.into(), roles, serial: Serial(0), aliases, issued_after, id })
+        Arc::new(CertificateHolder {
+            name: name.into(),
+            roles,
+            serial: Serial(0),
+            aliases,
+            issued_after,
+            id,
+        })
     }
 
-    /// This process, when it speaks to itself, and everybody on a network without certificates.
-    pub(crate) fn of_memory(is_node: bool) -> Arc<Holder> {
-        static ALL: OnceLock<[Arc<Holder>; 2]> = OnceLock::new();
+    /// Returns the identity used for in-process calls and on the in-memory network.
+    pub(crate) fn in_process(is_node: bool) -> Arc<CertificateHolder> {
+        static ALL: OnceLock<[Arc<CertificateHolder>; 2]> = OnceLock::new();
         let [user, node] = ALL.get_or_init(|| {
-            let user = Holder::named("user", Roles::of(&[Role::Client, Role::Operator]));
-            [user, Holder::named("node", Roles::of(&[Role::Node]))]
+            let user =
+                CertificateHolder::named("user", Roles::new(&[Role::Client, Role::Operator]));
+            [user, CertificateHolder::named("node", Roles::new(&[Role::Node]))]
         });
         if is_node { node.clone() } else { user.clone() }
     }
@@ -59,7 +67,7 @@ impl Holder {
     /// Reads the identity in a certificate. Returns `None` if the certificate is malformed or could
     /// not be revoked by name: it has no readable name, has a role's name, or is valid for
     /// every node.
-    pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Holder> {
+    pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> Option<CertificateHolder> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let mut names = Vec::new();
         for common_name in parsed.subject().iter_common_name() {
@@ -77,12 +85,13 @@ impl Holder {
             }
         }
         let name = names.first().filter(|name| !name.starts_with('@'))?.clone();
-        let revocable = names.iter().map(|name| Principal::of_common_name(name).map(String::from));
+        let revocable =
+            names.iter().map(|name| Principal::from_common_name(name).map(String::from));
         let mut aliases: Vec<String> = revocable.collect::<Option<_>>()?;
         aliases.retain(|alias| *alias != name);
         let serial = parsed.raw_serial().iter();
-        Some(Holder {
-            id: id_of(&name),
+        Some(CertificateHolder {
+            id: name_hash(&name),
             name,
             roles: roles_of(certificate)?,
             serial: Serial(serial.fold(0, |number, byte| number << 8 | u128::from(*byte))),
@@ -96,8 +105,8 @@ impl Holder {
         iter::once(&self.name).chain(&self.aliases).map(String::as_str)
     }
 
-    /// Whether its certificate is revoked.
-    pub fn is_revoked(&self, access: &Access) -> bool {
+    /// Returns true if the certificate is revoked.
+    pub fn is_revoked(&self, access: &AccessControl) -> bool {
         self.names().any(|name| access.is_revoked(name, self.serial, &self.issued_after))
     }
 }
@@ -110,7 +119,7 @@ pub(crate) fn new_serial() -> Result<[u8; SERIAL_BYTES], GetRandomFailed> {
     Ok(serial)
 }
 
-fn id_of(name: &str) -> u128 {
+fn name_hash(name: &str) -> u128 {
     let hash = blake3::hash(name.as_bytes());
-    u128::from_le_bytes(*hash.as_bytes().first_chunk().expect("it has 32"))
+    u128::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }

@@ -1,8 +1,10 @@
-//! TLS over TCP: for the HTTP and Redis doors, whose callers are no members of the cluster.
+//! TLS over TCP for the HTTP and Redis gateways, whose clients are not cluster members.
 //!
-//! [`Https`] shows a certificate that is not the cluster's: one that browsers and programs trust by their own rules. It asks callers for none. Its
-//! files are read again every [`LOOK_EVERY`], as a node's are (`renewal.rs`), and what they hold is shown from the next handshake on. A pair that is
-//! of no use, such as a new certificate whose key has not been written yet, changes nothing.
+//! [`Https`] presents a certificate that is independent of the cluster's authority, so that
+//! browsers and other programs can trust it. It does not request client certificates. Like a node
+//! (`renewal.rs`), it reloads its files every [`RELOAD_INTERVAL`] and uses them from the next
+//! handshake. An unusable pair, such as a new certificate whose key has not been written yet, is
+//! ignored.
 
 use std::{
     io,
@@ -21,47 +23,54 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     IdentityError,
-    identity::{check_private, holds, read},
-    renewal::LOOK_EVERY,
+    identity::{check_private, is_valid_for_name, read},
+    renewal::RELOAD_INTERVAL,
 };
 
-/// Accepts TLS connections with a certificate that follows its files. Clones share it.
+/// Accepts TLS connections and reloads its certificate when the files change. Clones share the
+/// certificate.
 #[derive(Clone)]
 pub struct Https {
-    shown: Arc<Shown>,
+    resolver: Arc<CertificateResolver>,
     acceptor: TlsAcceptor,
 }
 
-/// The certificate of the next handshake.
+/// Supplies the current certificate to each handshake.
 #[derive(Debug)]
-struct Shown {
+struct CertificateResolver {
     certificate: PathBuf,
     key: PathBuf,
     pair: RwLock<Arc<CertifiedKey>>,
 }
 
 impl Https {
-    /// Loads PEM files: a certificate, behind it those that lead to its authority, and its key, which its owner alone may read.
+    /// Loads a PEM certificate chain, leaf first, and its key. The key must be readable only by its
+    /// owner.
     ///
     /// # Errors
     /// See [`IdentityError`].
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
-        let pair = RwLock::new(Arc::new(pair(certificate, key)?));
-        let shown = Arc::new(Shown { certificate: certificate.into(), key: key.into(), pair });
+        let pair = RwLock::new(Arc::new(load_pair(certificate, key)?));
+        let resolver = Arc::new(CertificateResolver {
+            certificate: certificate.into(),
+            key: key.into(),
+            pair,
+        });
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = rustls::ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider has TLS 1.3")
             .with_no_client_auth()
-            .with_cert_resolver(shown.clone());
+            .with_cert_resolver(resolver.clone());
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Https { shown, acceptor: TlsAcceptor::from(Arc::new(config)) })
+        Ok(Https { resolver, acceptor: TlsAcceptor::from(Arc::new(config)) })
     }
 
-    /// The handshake, without a limit of its own.
+    /// Performs the handshake. The caller must apply its own timeout.
     ///
     /// # Errors
-    /// The caller speaks no TLS 1.3, does not trust the certificate, or has gone.
+    /// Fails if the client does not support TLS 1.3, does not trust the certificate, or
+    /// disconnects.
     pub async fn accept<S>(
         &self,
         socket: S,
@@ -72,39 +81,39 @@ impl Https {
         self.acceptor.accept(socket).await
     }
 
-    /// Whether the certificate is good for this name or address.
-    pub fn names(&self, host: &str) -> bool {
-        holds(&self.shown.pair().cert[0], host)
+    /// Returns true if the certificate is valid for this host name or address.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        is_valid_for_name(&self.resolver.pair().cert[0], host)
     }
 
-    /// Reads the files again every [`LOOK_EVERY`], for ever.
-    pub async fn follow_files(self) {
-        let mut refused = String::new();
+    /// Reloads the files every [`RELOAD_INTERVAL`] until the runtime shuts down.
+    pub async fn watch_files(self) {
+        let mut last_problem = String::new();
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let shown = self.shown.clone();
-            // the files may lie on a disk that does not answer, which must not hold up requests
-            let Ok(looked) = tokio::task::spawn_blocking(move || shown.look()).await else {
-                return; // the runtime ends
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let resolver = self.resolver.clone();
+            // An unresponsive disk must not block requests.
+            let Ok(result) = tokio::task::spawn_blocking(move || resolver.reload()).await else {
+                return; // The runtime is shutting down.
             };
-            let problem = looked.err().map(|error| error.to_string()).unwrap_or_default();
-            if !problem.is_empty() && problem != refused {
-                tracing::error!(problem, "certificate not renewed; the former one stays");
+            let problem = result.err().map(|error| error.to_string()).unwrap_or_default();
+            if !problem.is_empty() && problem != last_problem {
+                tracing::error!(problem, "cannot reload the certificate; keeping the previous one");
             }
-            refused = problem;
+            last_problem = problem;
         }
     }
 }
 
-impl Shown {
+impl CertificateResolver {
     fn pair(&self) -> Arc<CertifiedKey> {
         self.pair.read().clone()
     }
 
-    /// Shows what the files hold, if it is good.
-    fn look(&self) -> Result<(), IdentityError> {
-        let pair = pair(&self.certificate, &self.key)?;
-        // equal certificates have equal keys
+    /// Loads the files and uses them if they are valid.
+    fn reload(&self) -> Result<(), IdentityError> {
+        let pair = load_pair(&self.certificate, &self.key)?;
+        // Equal certificates have equal keys.
         if pair.cert != self.pair().cert {
             tracing::info!("certificate renewed");
             *self.pair.write() = Arc::new(pair);
@@ -113,23 +122,27 @@ impl Shown {
     }
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.pair())
     }
 }
 
-/// A certificate and its key.
-fn pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, IdentityError> {
+/// Loads a certificate chain and its key.
+fn load_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, IdentityError> {
     check_private(key)?;
-    let unusable = |path: &Path, what, reason: String| {
+    let unusable = |path: &Path, expected, reason: String| {
         let path = path.into();
-        IdentityError::Unusable { path, what, reason }
+        IdentityError::Unusable { path, expected, reason }
     };
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(certificate)?).collect();
     let chain = chain.map_err(|error| unusable(certificate, "certificate", error.to_string()))?;
     if chain.is_empty() {
-        return Err(unusable(certificate, "certificate", "it has no PEM section of one".into()));
+        return Err(unusable(
+            certificate,
+            "certificate",
+            "no CERTIFICATE section in the PEM file".into(),
+        ));
     }
     let secret = PrivateKeyDer::from_pem_slice(&read(key)?)
         .map_err(|error| unusable(key, "private key", error.to_string()))?;
@@ -150,37 +163,44 @@ mod tests {
 
     /// Writes a new certificate for this name, and its key.
     fn write(certificate: &Path, key: &Path, name: &str) {
-        let made = rcgen::generate_simple_self_signed([name.to_owned()]).expect("a certificate");
-        fs::write(certificate, made.cert.pem()).expect("writable");
-        fs::write(key, made.signing_key.serialize_pem()).expect("writable");
-        fs::set_permissions(key, fs::Permissions::from_mode(0o600)).expect("ours");
+        let generated =
+            rcgen::generate_simple_self_signed([name.to_owned()]).expect("a certificate");
+        fs::write(certificate, generated.cert.pem()).expect("writable");
+        fs::write(key, generated.signing_key.serialize_pem()).expect("writable");
+        fs::set_permissions(key, fs::Permissions::from_mode(0o600)).expect("writable");
     }
 
-    /// A new pair takes the place of the former one. Until both files are there, and while the key is open to others, nothing changes.
+    /// The old certificate stays in use until both new files exist and the key is private.
     #[test]
-    fn a_certificate_follows_its_files() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let [certificate, key, other] =
-            ["a.crt", "a.key", "b"].map(|name| folder.path().join(name));
+    fn certificate_is_reloaded_only_when_both_files_are_valid() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let [certificate, key, other] = ["a.crt", "a.key", "b"].map(|name| dir.path().join(name));
         write(&certificate, &key, "a.example");
         let https = Https::load(&certificate, &key).expect("good files");
-        let shows = |name: &str| https.names(name);
-        assert!(shows("a.example") && !shows("b.example") && !shows("127.0.0.1"));
-        https.shown.look().expect("nothing new");
+        let is_valid_for = |name: &str| https.is_valid_for(name);
+        assert!(
+            is_valid_for("a.example") && !is_valid_for("b.example") && !is_valid_for("127.0.0.1")
+        );
+        https.resolver.reload().expect("nothing new");
 
         write(&other, &key, "127.0.0.1");
-        let half = https.shown.look().expect_err("the key of another certificate");
-        assert!(matches!(half, IdentityError::OtherKey { .. }) && shows("a.example"), "{half}");
-        fs::rename(&other, &certificate).expect("the same folder");
-        fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).expect("ours");
-        let open = https.shown.look().expect_err("others read the key");
-        assert!(matches!(open, IdentityError::Exposed { mode: 0o640, .. }) && shows("a.example"));
-        fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("ours");
-        https.shown.look().expect("both are there");
-        assert!(shows("127.0.0.1") && !shows("a.example"));
+        let mismatch = https.resolver.reload().expect_err("the key of another certificate");
+        assert!(
+            matches!(mismatch, IdentityError::OtherKey { .. }) && is_valid_for("a.example"),
+            "{mismatch}"
+        );
+        fs::rename(&other, &certificate).expect("the same directory");
+        fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).expect("writable");
+        let open = https.resolver.reload().expect_err("the key is readable by others");
+        assert!(
+            matches!(open, IdentityError::Exposed { mode: 0o640, .. }) && is_valid_for("a.example")
+        );
+        fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("writable");
+        https.resolver.reload().expect("both files are valid");
+        assert!(is_valid_for("127.0.0.1") && !is_valid_for("a.example"));
 
         fs::write(&certificate, "no certificate").expect("writable");
-        assert!(matches!(https.shown.look(), Err(IdentityError::Unusable { .. })));
-        assert!(shows("127.0.0.1") && Https::load(&certificate, &key).is_err());
+        assert!(matches!(https.resolver.reload(), Err(IdentityError::Unusable { .. })));
+        assert!(is_valid_for("127.0.0.1") && Https::load(&certificate, &key).is_err());
     }
 }

@@ -1,7 +1,8 @@
-//! Who we are: a certificate of the cluster's authority and its key.
+//! The local identity: a certificate issued by the cluster's authority, and its key.
 //!
-//! A certificate says its roles in names: `node.atoll`, `client.atoll`, `operator.atoll`, and for a node also
-//! `n3.node.atoll`. Names are what webpki checks anyway, so nothing here parses X.509.
+//! A certificate encodes its roles as DNS names: `node.atoll`, `client.atoll` and `operator.atoll`,
+//! plus for example `n3.node.atoll` for a node. webpki already verifies names, so this module does
+//! not parse X.509.
 
 use std::{
     fs,
@@ -34,7 +35,7 @@ pub struct Identity {
     files: IdentityFiles,
 }
 
-/// Where an identity lies.
+/// The file paths of an identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityFiles {
     /// The authority's certificate.
@@ -45,7 +46,8 @@ pub struct IdentityFiles {
     pub key: PathBuf,
 }
 
-/// Why an identity cannot be used. Each says the path and the mend.
+/// The reason why an identity is unusable. Each message names the file and, where possible, the
+/// fix.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file cannot be read.
@@ -53,20 +55,20 @@ pub enum IdentityError {
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
-    /// A file is not what it should be.
-    #[error("{path} holds no usable {what}: {reason}")]
+    /// A file has invalid content.
+    #[error("{path} contains no usable {expected}: {reason}")]
     Unusable {
         /// The file.
         path: PathBuf,
-        /// What was expected.
-        what: &'static str,
-        /// Why not.
+        /// The expected content.
+        expected: &'static str,
+        /// The cause.
         reason: String,
     },
-    /// Others may read a secret.
+    /// A secret file is accessible to other users.
     #[error("{path} is readable by others (mode {mode:03o}); run: chmod 600 {path}")]
     Exposed {
         /// The file.
@@ -74,40 +76,40 @@ pub enum IdentityError {
         /// Its permission bits.
         mode: u32,
     },
-    /// The certificate does not carry the role it is used in.
-    #[error("{path} is no certificate for {role}")]
+    /// The certificate lacks the required role.
+    #[error("the certificate {path} is not valid for {role}")]
     Role {
         /// The file.
         path: PathBuf,
         /// The role that is missing.
         role: String,
     },
-    /// Signed by somebody else than the authority beside it.
+    /// The certificate was not signed by the configured authority.
     #[error("{certificate} was not signed by {authority}: {reason}")]
     OtherAuthority {
         /// The certificate.
         certificate: PathBuf,
         /// The authority.
         authority: PathBuf,
-        /// In the words of who checks signatures.
+        /// The verifier's error message.
         reason: String,
     },
     /// The key belongs to another certificate.
-    #[error("{key} is not the key of {certificate}; take both from the same folder")]
+    #[error("{key} is not the key of {certificate}; use both files from the same directory")]
     OtherKey {
         /// The certificate.
         certificate: PathBuf,
         /// The key.
         key: PathBuf,
     },
-    /// Its time is over.
+    /// The certificate has expired.
     #[error("{path} has expired; renew it: atoll cluster renew")]
     Expired {
         /// The certificate.
         path: PathBuf,
     },
-    /// Its time has not come.
-    #[error("{path} is not valid yet; is the clock of this machine right?")]
+    /// The certificate is not valid yet.
+    #[error("{path} is not valid yet; check this machine's clock")]
     TooEarly {
         /// The certificate.
         path: PathBuf,
@@ -121,25 +123,25 @@ impl Identity {
     /// See [`IdentityError`].
     pub fn load(authority: &Path, certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
         check_private(key)?;
-        let certificate_der = certificate_in(certificate)?;
+        let certificate_der = read_certificate(certificate)?;
         let no_certificate = || IdentityError::Unusable {
             path: certificate.into(),
-            what: "certificate",
+            expected: "certificate",
             reason: "not X.509".into(),
         };
         let roles = roles_of(&certificate_der).ok_or_else(no_certificate)?;
-        let validity = Validity::of(&certificate_der).ok_or_else(no_certificate)?;
+        let validity = Validity::from_certificate(&certificate_der).ok_or_else(no_certificate)?;
         Ok(Identity {
             files: IdentityFiles {
                 authority: authority.into(),
                 certificate: certificate.into(),
                 key: key.into(),
             },
-            authority: certificate_in(authority)?,
+            authority: read_certificate(authority)?,
             key: PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|reason| {
                 IdentityError::Unusable {
                     path: key.into(),
-                    what: "private key",
+                    expected: "private key",
                     reason: reason.to_string(),
                 }
             })?,
@@ -149,12 +151,12 @@ impl Identity {
         })
     }
 
-    /// Where it was loaded from.
+    /// Returns the paths from which the identity was loaded.
     pub fn files(&self) -> &IdentityFiles {
         &self.files
     }
 
-    /// Certificate and key in a few bytes: equal for equal pairs.
+    /// Returns a hash of the certificate and key.
     pub(crate) fn fingerprint(&self) -> blake3::Hash {
         let mut hasher = blake3::Hasher::new();
         for part in [self.certificate.as_ref(), self.key.secret_der()] {
@@ -163,14 +165,14 @@ impl Identity {
         hasher.finalize()
     }
 
-    /// The last second in which others accept it.
+    /// Returns the last second in which the certificate is valid.
     pub fn expires(&self) -> SystemTime {
         self.validity.until
     }
 
-    /// Whether others would accept it at this time: signed by its authority, neither too early nor too late, and with
-    /// the key that belongs to it. [`Identity::load`] does not ask that: a node with an expired certificate may start
-    /// and be renewed while it runs.
+    /// Checks that peers would accept the identity at `now`: it is signed by its authority, is
+    /// within its validity period, and has a matching key. [`Identity::load`] omits this check, so
+    /// that a node can start with an expired certificate and have it renewed while running.
     ///
     /// # Errors
     /// See [`IdentityError`].
@@ -204,21 +206,21 @@ impl Identity {
         Ok(())
     }
 
-    /// The roles in the certificate.
+    /// Returns the roles in the certificate.
     pub fn roles(&self) -> Roles {
         self.roles
     }
 
-    /// Whether the certificate is this node's.
-    pub fn names(&self, node: NodeId) -> bool {
-        names(&self.certificate, node)
+    /// Returns true if the certificate belongs to this node.
+    pub fn is_for_node(&self, node: NodeId) -> bool {
+        is_for_node(&self.certificate, node)
     }
 }
 
-/// Refuses a secret that others may read.
+/// Checks that a secret file is accessible only to its owner.
 ///
 /// # Errors
-/// [`IdentityError::Exposed`], or [`IdentityError::Read`] if the file is not there.
+/// [`IdentityError::Exposed`], or [`IdentityError::Read`] if the file does not exist.
 pub fn check_private(path: &Path) -> Result<(), IdentityError> {
     use std::os::unix::fs::PermissionsExt as _;
     let mode = fs::metadata(path)
@@ -237,16 +239,16 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {
         .map_err(|source| IdentityError::Read { path: path.into(), source })
 }
 
-pub(crate) fn certificate_in(path: &Path) -> Result<CertificateDer<'static>, IdentityError> {
+pub(crate) fn read_certificate(path: &Path) -> Result<CertificateDer<'static>, IdentityError> {
     CertificateDer::from_pem_slice(&read(path)?).map_err(|reason| IdentityError::Unusable {
         path: path.into(),
-        what: "certificate",
+        expected: "certificate",
         reason: reason.to_string(),
     })
 }
 
-/// Whether an authority has signed a certificate that opens connections, whatever its time: `Ok(false)` if it is for
-/// something else only, an error in the verifier's words if somebody else signed it.
+/// Verifies that the authority signed the certificate, ignoring expiry. Returns `Ok(false)` if it
+/// is not valid for client authentication, and the verifier's message if the signature check fails.
 pub(crate) fn signed_by(
     certificate: &CertificateDer<'_>,
     authority: &CertificateDer<'static>,
@@ -259,8 +261,8 @@ pub(crate) fn signed_by(
         .build()
         .map_err(|error| error.to_string())?;
     let since_1970 = validity.until.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let then = UnixTime::since_unix_epoch(since_1970);
-    match verifier.verify_client_cert(certificate, &[], then) {
+    let verification_time = UnixTime::since_unix_epoch(since_1970);
+    match verifier.verify_client_cert(certificate, &[], verification_time) {
         Ok(_) => Ok(true),
         Err(rustls::Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
@@ -269,32 +271,34 @@ pub(crate) fn signed_by(
     }
 }
 
-/// The roles in a certificate; `None` if it is no certificate.
+/// Returns the roles in a certificate, or `None` if it is malformed.
 pub(crate) fn roles_of(certificate: &CertificateDer<'_>) -> Option<Roles> {
     ParsedCertificate::try_from(certificate).ok()?;
-    let held: Vec<Role> =
-        Role::ALL.into_iter().filter(|role| holds(certificate, &role_name(*role))).collect();
-    Some(Roles::of(&held))
+    let roles: Vec<Role> = Role::ALL
+        .into_iter()
+        .filter(|role| is_valid_for_name(certificate, &role_name(*role)))
+        .collect();
+    Some(Roles::new(&roles))
 }
 
-/// Whether a certificate is that of this node.
-pub(crate) fn names(certificate: &CertificateDer<'_>, node: NodeId) -> bool {
-    holds(certificate, &node_name(node))
+/// Returns true if the certificate belongs to this node.
+pub(crate) fn is_for_node(certificate: &CertificateDer<'_>, node: NodeId) -> bool {
+    is_valid_for_name(certificate, &node_name(node))
 }
 
-/// Whether a certificate is good for a name.
-pub(crate) fn holds(certificate: &CertificateDer<'_>, name: &str) -> bool {
+/// Returns true if the certificate is valid for a DNS name or address.
+pub(crate) fn is_valid_for_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
     let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return false };
     let Ok(name) = ServerName::try_from(name) else { return false };
     rustls::client::verify_server_name(&parsed, &name).is_ok()
 }
 
-/// The name that stands for a role.
+/// Returns the DNS name that represents a role.
 pub(crate) fn role_name(role: Role) -> String {
     format!("{role}.atoll")
 }
 
-/// The name that stands for one node.
+/// Returns the DNS name that represents a node.
 pub(crate) fn node_name(node: NodeId) -> String {
     format!("n{}.node.atoll", node.0)
 }

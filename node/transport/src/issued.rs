@@ -1,7 +1,7 @@
-//! The register of an authority: whom it has given which certificate, and until when.
+//! The authority's register of issued certificates.
 //!
-//! A file beside the authority's key, one line for each signature, tabs between its fields. It is written
-//! before a certificate leaves.
+//! The register is a tab-separated file next to the authority's key, with one line per certificate.
+//! The line is written before the certificate is released.
 //!
 //! ```text
 //! name  roles   serial number    signed (ms)    valid until (s)  revocations that it lists
@@ -16,73 +16,78 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_wire::{Access, RevocationId, Role, Roles, Serial};
+use atoll_wire::{AccessControl, RevocationId, Role, Roles, Serial};
 
 use crate::small_file::{self, VIEW_BYTES_MAX};
 
 /// The name of the file.
 pub const REGISTER: &str = "issued.tsv";
 
-/// A certificate that was given out.
+/// An entry in the register.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Issued {
-    /// The user or the node.
+pub struct IssuedCertificate {
+    /// The user or node name.
     pub name: String,
-    /// What it may speak as.
+    /// The roles in the certificate.
     pub roles: Roles,
-    /// Of this certificate alone.
+    /// The certificate's serial number.
     pub serial: Serial,
-    /// When it was signed, in milliseconds since 1970.
+    /// The signing time in milliseconds since 1970.
     pub signed_ms: u64,
-    /// Its last second.
+    /// The last second of validity.
     pub until: SystemTime,
     /// The revocations that the certificate lists.
     pub issued_after: Vec<RevocationId>,
 }
 
-impl Issued {
+impl IssuedCertificate {
     /// Returns true if the certificate is revoked.
-    pub fn is_revoked(&self, access: &Access) -> bool {
+    pub fn is_revoked(&self, access: &AccessControl) -> bool {
         access.is_revoked(&self.name, self.serial, &self.issued_after)
     }
 
-    /// All that were given out, in that order; none if there is no register. A line that cannot be read is left out: a power loss may
-    /// have cut off the last one.
+    /// Returns all entries in order of issue, or none if the register does not exist. Malformed
+    /// lines are skipped, because a power loss may have truncated the last one.
     ///
     /// # Errors
-    /// The file is there and cannot be read.
-    pub fn all(register: &Path) -> io::Result<Vec<Issued>> {
+    /// Fails if the file exists but cannot be read.
+    pub fn all(register: &Path) -> io::Result<Vec<IssuedCertificate>> {
         match small_file::read_text(register, VIEW_BYTES_MAX) {
-            Ok(text) => Ok(text.lines().filter_map(Issued::of_line).collect()),
+            Ok(text) => Ok(text.lines().filter_map(IssuedCertificate::parse_line).collect()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             Err(error) => Err(error),
         }
     }
 
-    /// Takes out of a register what nobody has any more.
+    /// Removes the entries for which `is_in_use` returns false.
     ///
     /// # Errors
-    /// It cannot be read or written.
-    pub fn retain(register: &Path, is_out: impl Fn(&Issued) -> bool) -> io::Result<()> {
-        let all = Issued::all(register)?;
-        if all.iter().all(&is_out) {
+    /// Fails if the register cannot be read or written.
+    pub fn retain(
+        register: &Path,
+        is_in_use: impl Fn(&IssuedCertificate) -> bool,
+    ) -> io::Result<()> {
+        let all = IssuedCertificate::all(register)?;
+        if all.iter().all(&is_in_use) {
             return Ok(());
         }
         let next = register.with_extension("new");
         let _ = fs::remove_file(&next);
-        all.iter().filter(|issued| is_out(issued)).try_for_each(|issued| issued.enter(&next))?;
+        all.iter()
+            .filter(|issued| is_in_use(issued))
+            .try_for_each(|issued| issued.append_to(&next))?;
         match next.exists() {
             true => fs::rename(&next, register),
             false => fs::remove_file(register),
         }
     }
 
-    /// Enters it.
-    pub(crate) fn enter(&self, register: &Path) -> io::Result<()> {
-        let held = Role::ALL.into_iter().filter(|role| self.roles.contains(*role));
-        let roles = held.map(Role::word).collect::<Vec<_>>().join(",");
+    /// Appends this entry to the register and syncs it.
+    pub(crate) fn append_to(&self, register: &Path) -> io::Result<()> {
+        let present = Role::ALL.into_iter().filter(|role| self.roles.contains(*role));
+        let roles = present.map(Role::as_str).collect::<Vec<_>>().join(",");
         let until = self.until.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let Issued { name, serial, signed_ms, .. } = self;
+        let IssuedCertificate { name, serial, signed_ms, .. } = self;
         let ids: Vec<String> = self.issued_after.iter().map(RevocationId::to_string).collect();
         let (until, ids) = (until.as_secs(), ids.join(","));
         let line = format!("{name}\t{roles}\t{serial}\t{signed_ms}\t{until}\t{ids}\n");
@@ -92,16 +97,16 @@ impl Issued {
         file.sync_all()
     }
 
-    fn of_line(line: &str) -> Option<Issued> {
+    fn parse_line(line: &str) -> Option<IssuedCertificate> {
         let [name, roles, serial, signed, until, ids] =
             line.split('\t').collect::<Vec<_>>().try_into().ok()?;
         let roles: Vec<Role> = Role::ALL
             .into_iter()
-            .filter(|role| roles.split(',').any(|r| r == role.word()))
+            .filter(|role| roles.split(',').any(|r| r == role.as_str()))
             .collect();
-        Some(Issued {
+        Some(IssuedCertificate {
             name: name.into(),
-            roles: Roles::of(&roles),
+            roles: Roles::new(&roles),
             serial: Serial(u128::from_str_radix(serial, 16).ok()?),
             signed_ms: signed.parse().ok()?,
             until: SystemTime::UNIX_EPOCH + Duration::from_secs(until.parse().ok()?),

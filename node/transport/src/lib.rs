@@ -1,13 +1,20 @@
-//! Frames over QUIC: who is at the other end, and how a request gets there and its reply back.
+//! The network layer: authenticated request and reply frames over QUIC.
 //!
-//! The door is [`Transport`]: "say this to that node". It has two real implementations, [`Peers`] over QUIC and
-//! [`memory::Network`] inside one process with links that can be cut; what stands above cannot tell them apart. The
-//! other side of the door is [`Handler`]: what a node does with a request.
+//! [`Transport`] sends a request to a node. It has two interchangeable implementations: [`Peers`]
+//! uses QUIC, and [`memory::Network`] simulates a faulty network within one process. [`Handler`] is
+//! the receiving side, which a node implements.
 //!
-//! Read [`link`] for the life of one connection (lanes, the table of waiting requests), [`serve`] for the accepting
-//! side, [`admission`] for how much anybody may hold there, [`peers`] for connections that are kept up, [`tls`] for every
-//! setting of QUIC and TLS and why it is set, [`identity`], [`holder`] and [`authority`] for certificates, and [`renewal`] for one that
-//! is replaced while its node runs. [`https`] is TLS over TCP, for the HTTP door. [`link_faults`] is for links that are broken on purpose. This crate is the only one that knows quinn and rustls.
+//! - [`link`]: one outbound connection, with its channels and pending requests
+//! - [`serve`]: inbound connections
+//! - [`admission`]: limits on connections and memory
+//! - [`peers`]: persistent connections with reconnection
+//! - [`tls`]: all QUIC and TLS settings, with their rationale
+//! - [`identity`], [`holder`], [`authority`]: certificates
+//! - [`renewal`]: certificate reloading on a running node
+//! - [`https`]: TLS over TCP for the gateways
+//! - [`link_faults`]: network fault injection
+//!
+//! This is the only crate that uses quinn and rustls.
 
 use std::{
     future::Future,
@@ -18,17 +25,17 @@ use std::{
 };
 
 use atoll_ring::{ClusterId, Epoch, NodeId};
-use atoll_wire::{Access, Envelope, FrameError, Lane, Reply, Request};
+use atoll_wire::{AccessControl, Channel, Envelope, FrameError, Reply, Request};
 use tokio::sync::watch;
 
 pub mod admission;
 pub mod authority;
+mod channel;
 mod faulty_socket;
 pub mod holder;
 pub mod https;
 pub mod identity;
 pub mod issued;
-mod lane;
 pub mod link;
 pub mod link_faults;
 pub mod memory;
@@ -42,116 +49,128 @@ pub mod tls;
 mod validity;
 
 pub use authority::{Authority, AuthorityError};
-pub use holder::Holder;
+pub use holder::CertificateHolder;
 pub use https::Https;
 pub use identity::{Identity, IdentityError, IdentityFiles};
-pub use issued::Issued;
+pub use issued::IssuedCertificate;
 pub use link::{CloseReason, Link};
 pub use link_faults::LinkFaults;
 pub use peers::Peers;
 pub use renewal::{CertificateState, Renewal};
-pub use tls::{DialError, Expect, Quic};
+pub use tls::{DialError, ExpectedPeer, Quic};
 
-/// A boxed future: `async fn` in a trait is not object safe.
-pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+/// A boxed future, needed because `async fn` in a trait is not object safe.
+pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Says things to nodes.
+/// Sends requests to nodes.
 pub trait Transport: Send + Sync {
-    /// Sends a request to a node and waits for the reply, without a limit of its own: the caller brings the deadline.
+    /// Sends a request to a node and waits for the reply. The caller must apply its own timeout.
     ///
-    /// Dropping the future forgets the reply, not the request.
+    /// Dropping the future discards the reply but does not cancel the request.
     fn call(
         &self,
         to: NodeId,
-        lane: Lane,
+        channel: Channel,
         envelope: Envelope,
         request: Request,
-    ) -> Boxed<Result<(Epoch, Reply), CallError>>;
+    ) -> BoxFuture<Result<(Epoch, Reply), CallError>>;
 
-    /// A node that we have no connection to has just spoken to us: it is there, so this is a good moment to connect.
-    fn heard_from(&self, node: NodeId);
+    /// Reports that a message arrived from a node. If there is no connection to it, this triggers
+    /// an immediate reconnect.
+    fn on_peer_activity(&self, node: NodeId);
 
-    /// A node that knows a newer view has spoken to us from this address. If it is none of those we follow, it can be called
-    /// from now on all the same, until we follow others: of the members that we know, all may have been replaced.
-    fn meet(&self, node: NodeId, address: SocketAddr);
+    /// Reports the address of a node that has a newer view. If it is not a known member, it can
+    /// still be called until the next member update, because all known members may have been
+    /// replaced.
+    fn add_provisional_peer(&self, node: NodeId, address: SocketAddr);
 
-    /// These are the members from now on, this node among them, and where to reach them.
-    fn follow(&self, members: &[(NodeId, SocketAddr)]);
+    /// Sets the cluster members, including this node, and their addresses.
+    fn set_members(&self, members: &[(NodeId, SocketAddr)]);
 }
 
-/// What a node does with a request.
+/// The request handler of a node.
 pub trait Handler: Send + Sync {
-    /// The node that answers.
+    /// Returns the ID of this node.
     fn node(&self) -> NodeId;
-    /// Its cluster.
+    /// Returns the ID of its cluster.
     fn cluster(&self) -> ClusterId;
-    /// The epoch of its view, sent with each reply. The reply may have been made under an earlier one.
+    /// Returns the epoch of its view, which is sent with each reply. The reply may have been
+    /// computed in an earlier epoch.
     fn epoch(&self) -> Epoch;
-    /// Who may do what, as it changes. Whose certificate it revokes is not let in, and connections that are open end.
-    fn access(&self) -> watch::Receiver<Arc<Access>> {
+    /// Subscribes to the access control state. Revoked certificates are rejected, and their open
+    /// connections are closed.
+    fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         watch::channel(Arc::default()).1
     }
     /// Reports the certificate of a connection that was accepted.
-    fn connected(&self, _who: &Holder) {}
-    /// Somebody was turned away before a request of theirs came here: whose certificate it was, from where, and why.
-    fn turned_away(&self, _who: &Holder, _from: SocketAddr, _why: &str) {}
-    /// Answers. Roles have been checked: the certificate carries the envelope's role, which may send this kind.
-    fn handle(self: Arc<Self>, caller: Caller, envelope: Envelope, request: Request) -> Answer;
+    fn on_connected(&self, _holder: &CertificateHolder) {}
+    /// Reports a connection or request that the transport rejected, with the certificate, address
+    /// and reason.
+    fn on_rejected(&self, _holder: &CertificateHolder, _from: SocketAddr, _reason: &str) {}
+    /// Handles a request. The transport has already checked that the certificate contains the
+    /// envelope's role and that this role may send the request.
+    fn handle(
+        self: Arc<Self>,
+        caller: Caller,
+        envelope: Envelope,
+        request: Request,
+    ) -> HandlerReply;
 }
 
-/// An answer that is ready is sent without a task of its own.
-#[expect(clippy::large_enum_variant, reason = "a box would be an allocation for each ready answer")]
-pub enum Answer {
-    /// Ready.
-    Now(Reply),
-    /// Has to wait for something.
-    Later(Boxed<Reply>),
+/// A handler's reply. One that is ready immediately is sent without spawning a task.
+#[expect(clippy::large_enum_variant, reason = "boxing would allocate for every immediate reply")]
+pub enum HandlerReply {
+    /// The reply is available.
+    Ready(Reply),
+    /// The reply requires waiting.
+    Deferred(BoxFuture<Reply>),
 }
 
-impl Answer {
-    /// The short path: does now what needs no waiting. If that is all, as for a read that the own copy answers, it takes no task, and
-    /// the next request finds the same memory in the processor's cache. It is the same future either way, so no rule is written twice.
+impl HandlerReply {
+    /// Polls a deferred reply once, as a fast path. A request that completes immediately, such as a
+    /// local read, then needs no task and leaves the CPU cache warm for the next one. Both paths
+    /// run the same future, so no logic is duplicated.
     #[must_use]
-    pub fn begun(self) -> Answer {
-        let Answer::Later(mut reply) = self else { return self };
-        // whoever takes a later answer polls it again, with a waker that wakes
+    pub fn poll_once(self) -> HandlerReply {
+        let HandlerReply::Deferred(mut reply) = self else { return self };
+        // If the reply is pending, the caller polls it again with a real waker.
         match reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(reply) => Answer::Now(reply),
-            Poll::Pending => Answer::Later(reply),
+            Poll::Ready(reply) => HandlerReply::Ready(reply),
+            Poll::Pending => HandlerReply::Deferred(reply),
         }
     }
 }
 
-/// Who sent a request.
+/// The sender of a request.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// As its certificate says.
-    pub holder: Arc<Holder>,
-    /// The node it is, once its hello has said so and the certificate has confirmed it.
+    /// The identity in its certificate.
+    pub holder: Arc<CertificateHolder>,
+    /// Its node ID, if its hello named one and the certificate confirmed it.
     pub node: Option<NodeId>,
-    /// Where it spoke from. A node speaks from where it listens.
+    /// Its source address. A node sends from its listening address.
     pub address: Option<SocketAddr>,
 }
 
-/// Why a call has no reply.
+/// The reason why a call returned no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// There is no connection. Nothing was sent.
     #[error("not connected: {0}")]
     Down(String),
-    /// The queue to the node is full. Nothing was sent.
-    #[error("the queue to the node is full")]
+    /// The send queue for the node is full. Nothing was sent.
+    #[error("the send queue for the node is full")]
     Overloaded,
-    /// The message is over a cap. Nothing was sent.
-    #[error("cannot be sent: {0}")]
+    /// The message exceeds a size limit or is not supported by the peer. Nothing was sent.
+    #[error("cannot send the request: {0}")]
     Unsendable(#[from] FrameError),
-    /// The connection broke while we waited. The request may have been carried out.
+    /// The connection failed before the reply arrived. The request may have been executed.
     #[error("connection lost: {0}")]
     Lost(String),
 }
 
 impl CallError {
-    /// Whether the other side has certainly not seen the request.
+    /// Returns true if the peer has certainly not received the request.
     pub fn not_sent(&self) -> bool {
         match self {
             CallError::Down(_) | CallError::Overloaded | CallError::Unsendable(_) => true,

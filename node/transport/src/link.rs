@@ -1,8 +1,8 @@
-//! One connection, seen from the side that opened it.
+//! An outbound connection.
 //!
-//! A link has a lane per class of traffic and one table of requests that wait for their reply. Request ids are of the
-//! connection, not of the lane, so a reply that is too long for a lane can come on a stream of its own. When the
-//! connection ends, whoever waits hears why, and whoever comes later hears it at once.
+//! A link has one channel per traffic class and one table of pending requests. Request IDs are
+//! scoped to the connection, so a reply that is too large for a channel can arrive on a dedicated
+//! stream. When the connection closes, pending and later requests fail with the reason.
 
 use std::{
     collections::HashMap,
@@ -15,8 +15,8 @@ use std::{
 
 use atoll_ring::{ClusterId, Epoch, NodeId};
 use atoll_wire::{
-    Access, BucketId, Envelope, Frame, Hello, Lane, PROTOCOL, Reply, Request, Role,
-    frame::{Encoded, encode_request},
+    AccessControl, BucketId, Channel, Envelope, Frame, Hello, PROTOCOL, Reply, Request, Role,
+    frame::{EncodedFrame, encode_request},
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -25,56 +25,56 @@ use tokio::{
 };
 
 use crate::{
-    CallError, DialError, Holder,
-    lane::{self, QUEUE_FRAMES_MAX, ReadError, Reader},
+    CallError, CertificateHolder, DialError,
+    channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
     serve::certificate_of,
-    tls::refused,
+    tls::hello_error,
     validity::Validity,
 };
 
-/// A connection with its lanes open.
+/// A connection with all channels open.
 pub struct Link {
-    standing: Standing,
-    lanes: [mpsc::Sender<(Encoded, ())>; 3],
-    waiting: Arc<Waiting>,
+    guard: ConnectionGuard,
+    channels: [mpsc::Sender<(EncodedFrame, ())>; 3],
+    pending: Arc<PendingRequests>,
     next_id: AtomicU64,
     node: NodeId,
     cluster: ClusterId,
-    /// Which messages the other end understands.
-    speaks: u16,
+    /// The peer's protocol version.
+    peer_protocol: u16,
     expires: SystemTime,
-    /// Whose certificate the other end has shown.
-    holder: Option<Holder>,
+    /// The identity in the peer's certificate.
+    holder: Option<CertificateHolder>,
 }
 
-/// The code with which a connection is closed in which an expired certificate was shown.
+/// The close code for an expired certificate.
 pub(crate) const EXPIRED: u32 = 4;
 
-/// The code with which a connection is closed whose certificate is revoked.
+/// The close code for a revoked certificate.
 pub(crate) const REVOKED: u32 = 7;
 
-/// Why a connection has ended.
+/// The reason why a connection closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
-    /// The peer's process is another one than we were connected to: it answered with a stateless reset.
+    /// The peer has restarted and responded with a stateless reset.
     #[error("the peer was restarted")]
     Reset,
-    /// Nothing was heard for the idle limit.
-    #[error("nothing heard for {} s", crate::tls::IDLE_LIMIT.as_secs())]
-    Silent,
-    /// The peer said goodbye.
+    /// Nothing was received within the idle timeout.
+    #[error("idle timeout: no packets received for {} s", crate::tls::IDLE_TIMEOUT.as_secs())]
+    IdleTimeout,
+    /// The peer closed the connection.
     #[error("closed by the peer")]
     ByPeer,
-    /// We said goodbye.
-    #[error("closed by us")]
-    ByUs,
+    /// This side closed the connection.
+    #[error("closed locally")]
+    Local,
     /// The certificate of one side has expired since the handshake.
     #[error("a certificate of this connection has expired")]
     Expired,
-    /// The cluster takes the certificate no longer.
-    #[error("the certificate was revoked; whoever runs the cluster can give you another")]
+    /// The certificate was revoked.
+    #[error("the certificate was revoked; request a new one from the cluster's operator")]
     Revoked,
-    /// Something else.
+    /// Any other reason.
     #[error("{0}")]
     Other(String),
 }
@@ -83,7 +83,7 @@ impl From<quinn::ConnectionError> for CloseReason {
     fn from(error: quinn::ConnectionError) -> Self {
         match error {
             quinn::ConnectionError::Reset => CloseReason::Reset,
-            quinn::ConnectionError::TimedOut => CloseReason::Silent,
+            quinn::ConnectionError::TimedOut => CloseReason::IdleTimeout,
             quinn::ConnectionError::ApplicationClosed(close)
                 if close.error_code == EXPIRED.into() =>
             {
@@ -96,7 +96,7 @@ impl From<quinn::ConnectionError> for CloseReason {
             }
             quinn::ConnectionError::ApplicationClosed(_)
             | quinn::ConnectionError::ConnectionClosed(_) => CloseReason::ByPeer,
-            quinn::ConnectionError::LocallyClosed => CloseReason::ByUs,
+            quinn::ConnectionError::LocallyClosed => CloseReason::Local,
             quinn::ConnectionError::VersionMismatch
             | quinn::ConnectionError::TransportError(_)
             | quinn::ConnectionError::CidsExhausted => CloseReason::Other(error.to_string()),
@@ -105,41 +105,45 @@ impl From<quinn::ConnectionError> for CloseReason {
 }
 
 impl Link {
-    /// Opens all lanes and waits until each has been greeted. `expires` is when the certificate that we showed does.
+    /// Opens all channels and completes the hello exchange on each. `expires` is the expiry time of
+    /// the local certificate.
     pub(crate) async fn open(
         connection: quinn::Connection,
         role: Role,
         me: Option<NodeId>,
         expires: SystemTime,
     ) -> Result<Self, DialError> {
-        let theirs = certificate_of(&connection);
-        let holder = theirs.as_ref().and_then(Holder::of);
-        let theirs = theirs.and_then(|shown| Validity::of(&shown));
-        let expires = theirs.map_or(expires, |theirs| theirs.until.min(expires));
-        let waiting = Arc::new(Waiting::default());
-        let long = tokio::spawn(long_replies(connection.clone(), waiting.clone()));
-        // from here on whoever is refused, or gives up, leaves neither a task nor a connection behind
-        let mut standing = Standing { connection, tasks: vec![long] };
-        let mut lanes = Vec::with_capacity(Lane::ALL.len());
+        let peer_certificate = certificate_of(&connection);
+        let holder = peer_certificate.as_ref().and_then(CertificateHolder::from_certificate);
+        let peer_validity =
+            peer_certificate.and_then(|certificate| Validity::from_certificate(&certificate));
+        let expires =
+            peer_validity.map_or(expires, |peer_validity| peer_validity.until.min(expires));
+        let pending = Arc::new(PendingRequests::default());
+        let large_replies = tokio::spawn(read_large_replies(connection.clone(), pending.clone()));
+        // From here on, the guard closes the connection and aborts its tasks on failure or
+        // cancellation.
+        let mut guard = ConnectionGuard { connection, tasks: vec![large_replies] };
+        let mut channels = Vec::with_capacity(Channel::ALL.len());
         let next_id = AtomicU64::new(1);
-        let mut greeted = None;
-        for lane in Lane::ALL {
-            let (send, receive) = standing.connection.open_bi().await.map_err(refused)?;
+        let mut hello_reply = None;
+        for channel in Channel::ALL {
+            let (send, receive) = guard.connection.open_bi().await.map_err(hello_error)?;
             let (queue, frames) = mpsc::channel(QUEUE_FRAMES_MAX);
-            standing.tasks.push(tokio::spawn(async move {
-                // an error here ends the stream, which the reader below reports with its reason
-                let _ = lane::write(send, frames).await;
+            guard.tasks.push(tokio::spawn(async move {
+                // A write error ends the stream, and the reader below reports the reason.
+                let _ = channel::write(send, frames).await;
             }));
-            standing.tasks.push(tokio::spawn(replies(
-                Reader::of_lane(receive),
-                standing.connection.clone(),
-                waiting.clone(),
+            guard.tasks.push(tokio::spawn(read_replies(
+                FrameReader::for_channel(receive),
+                guard.connection.clone(),
+                pending.clone(),
             )));
             let hello =
-                Hello { lane, node: me.map(|node| node.0), cluster: None, speaks: PROTOCOL };
+                Hello { channel, node: me.map(|node| node.0), cluster: None, protocol: PROTOCOL };
             let envelope = Envelope {
                 epoch: Epoch(0),
-                left_ms: 0,
+                remaining_ms: 0,
                 operation: 0,
                 bucket: BucketId([0; 16]),
                 trace: false,
@@ -147,117 +151,120 @@ impl Link {
             };
             let id = next_id.fetch_add(1, Ordering::Relaxed);
             let frame = encode_request(id, &envelope, &Request::Hello(hello))
-                .expect("a hello is far below every cap");
-            let reply = waiting.enter(id).map_err(|e| DialError::Refused(e.to_string()))?;
+                .expect("a hello is within all size limits");
+            let reply = pending.register(id).map_err(|e| DialError::Refused(e.to_string()))?;
             let _ = queue.try_send((frame, ()));
-            match reply.answer().await {
-                Ok((_, Reply::Welcome(welcome))) => greeted = Some(welcome),
+            match reply.receive().await {
+                Ok((_, Reply::Welcome(welcome))) => hello_reply = Some(welcome),
                 Ok((_, Reply::Failed(failure))) => {
                     return Err(DialError::Refused(failure.to_string()));
                 }
-                Ok(_) => return Err(DialError::Refused("the peer does not greet".into())),
+                Ok(_) => return Err(DialError::Refused("unexpected reply to the hello".into())),
                 Err(lost) => {
-                    // the peer's own words, if it has said why: "the certificate expired" and the like
-                    return Err(match standing.connection.close_reason() {
+                    // Prefer the peer's reason, such as an expired certificate, if it gave one.
+                    return Err(match guard.connection.close_reason() {
                         None | Some(quinn::ConnectionError::LocallyClosed) => {
                             DialError::Refused(lost.to_string())
                         }
-                        Some(reason) => refused(reason),
+                        Some(reason) => hello_error(reason),
                     });
                 }
             }
-            lanes.push(queue);
+            channels.push(queue);
         }
-        let greeted = greeted.expect("there is at least one lane");
-        // not before: a certificate that has expired already is for the other side to refuse, in its own words
-        let end = end_when_over(standing.connection.clone(), expires);
-        standing.tasks.push(tokio::spawn(end));
+        let hello_reply = hello_reply.expect("there is at least one channel");
+        // Start this only now, so that the peer rejects an already expired certificate with its own
+        // reason.
+        let end = close_on_expiry(guard.connection.clone(), expires);
+        guard.tasks.push(tokio::spawn(end));
         Ok(Link {
-            standing,
-            lanes: lanes.try_into().expect("one queue per lane"),
-            waiting,
+            guard,
+            channels: channels.try_into().expect("one queue per channel"),
+            pending,
             next_id,
-            node: NodeId(greeted.node),
-            cluster: ClusterId(greeted.cluster),
-            speaks: greeted.speaks,
+            node: NodeId(hello_reply.node),
+            cluster: ClusterId(hello_reply.cluster),
+            peer_protocol: hello_reply.protocol,
             expires,
             holder,
         })
     }
 
-    /// When the first of the two certificates shown in it expires. Then the connection ends.
+    /// Returns the earlier expiry time of the two certificates. The connection closes at that time.
     pub fn expires(&self) -> SystemTime {
         self.expires
     }
 
-    /// Whether the certificate of the other end is revoked, or has no name to revoke it by.
-    pub fn is_revoked(&self, access: &Access) -> bool {
+    /// Returns true if the peer's certificate is revoked or has no name by which to revoke it.
+    pub fn is_revoked(&self, access: &AccessControl) -> bool {
         self.holder.as_ref().is_none_or(|holder| holder.is_revoked(access))
     }
 
-    /// The node at the other end, as it said itself; its certificate was checked if we expected a certain one.
+    /// Returns the node ID that the peer reported. It was verified against the certificate only if
+    /// a specific node was expected.
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// Its cluster.
+    /// Returns the peer's cluster ID.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Sends a request and waits for its reply. Dropping the future forgets the reply, not the request.
+    /// Sends a request and waits for its reply. Dropping the future discards the reply but does not
+    /// cancel the request.
     ///
     /// # Errors
     /// See [`CallError`].
     pub async fn call(
         &self,
-        lane: Lane,
+        channel: Channel,
         envelope: &Envelope,
         request: &Request,
     ) -> Result<(Epoch, Reply), CallError> {
-        request.kind().known_to(self.speaks)?;
+        request.kind().check_supported(self.peer_protocol)?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let frame = encode_request(id, envelope, request)?;
-        let reply = self.waiting.enter(id)?;
-        if lane::is_long(&frame) {
-            send_alone(&self.standing.connection, frame)
+        let reply = self.pending.register(id)?;
+        if channel::is_large(&frame) {
+            send_on_new_stream(&self.guard.connection, frame)
                 .await
                 .map_err(|reason| CallError::Lost(reason.to_string()))?;
         } else {
-            self.lanes[lane as usize].try_send((frame, ())).map_err(|e| match e {
+            self.channels[channel as usize].try_send((frame, ())).map_err(|e| match e {
                 mpsc::error::TrySendError::Full(_) => CallError::Overloaded,
-                mpsc::error::TrySendError::Closed(_) => CallError::Down("lane closed".into()),
+                mpsc::error::TrySendError::Closed(_) => CallError::Down("channel closed".into()),
             })?;
         }
-        reply.answer().await
+        reply.receive().await
     }
 
-    /// Waits for the end of the connection.
+    /// Waits until the connection closes and returns the reason.
     pub async fn closed(&self) -> CloseReason {
-        match CloseReason::from(self.standing.connection.closed().await) {
-            CloseReason::ByUs if SystemTime::now() > self.expires => CloseReason::Expired,
+        match CloseReason::from(self.guard.connection.closed().await) {
+            CloseReason::Local if SystemTime::now() > self.expires => CloseReason::Expired,
             reason => reason,
         }
     }
 
-    /// Says goodbye.
+    /// Closes the connection.
     pub fn close(&self) {
-        close(&self.standing.connection, 0, b"done");
+        close(&self.guard.connection, 0, b"done");
     }
 
-    /// Whether the connection still stands.
+    /// Returns true if the connection is open.
     pub fn is_open(&self) -> bool {
-        self.standing.connection.close_reason().is_none()
+        self.guard.connection.close_reason().is_none()
     }
 }
 
-/// A connection and the tasks that serve it; they end together.
-struct Standing {
+/// Owns a connection and its tasks, and stops both on drop.
+struct ConnectionGuard {
     connection: quinn::Connection,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Drop for Standing {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         close(&self.connection, 0, b"done");
         for task in &self.tasks {
@@ -266,31 +273,32 @@ impl Drop for Standing {
     }
 }
 
-/// An expired certificate does not serve for ever: what nobody would be let in with today ends today.
-async fn end_when_over(connection: quinn::Connection, expires: SystemTime) {
-    Validity::over(expires).await;
+/// Closes the connection when a certificate expires, because a new handshake would no longer accept
+/// it.
+async fn close_on_expiry(connection: quinn::Connection, expires: SystemTime) {
+    Validity::wait_for_expiry(expires).await;
     close(&connection, EXPIRED, b"certificate expired");
 }
 
-/// Closes a connection that still stands. One that has ended keeps its reason: quinn's `close` would put "closed by us"
-/// in its place.
+/// Closes a connection if it is open. Calling quinn's `close` on a closed connection would
+/// overwrite the original reason.
 fn close(connection: &quinn::Connection, code: u32, reason: &[u8]) {
     if connection.close_reason().is_none() {
         connection.close(code.into(), reason);
     }
 }
 
-/// Sends one frame on a stream of its own.
-pub(crate) async fn send_alone(
+/// Sends one frame on a dedicated stream.
+pub(crate) async fn send_on_new_stream(
     connection: &quinn::Connection,
-    frame: Encoded,
+    frame: EncodedFrame,
 ) -> Result<(), CloseReason> {
     let mut stream = connection.open_uni().await.map_err(CloseReason::from)?;
     let [head, tail] = frame;
     let mut chunks: Vec<_> = [head, tail].into_iter().filter(|c| !c.is_empty()).collect();
     stream.write_all_chunks(&mut chunks).await.map_err(|error| {
         match connection.close_reason() {
-            Some(reason) => reason.into(), // the stream's own error says only "connection lost"
+            Some(reason) => reason.into(), // The stream's own error is only "connection lost".
             None => CloseReason::Other(error.to_string()),
         }
     })?;
@@ -298,96 +306,106 @@ pub(crate) async fn send_alone(
     Ok(())
 }
 
-/// Hands the replies of one lane to whoever waits for them; at the end tells everybody why.
-async fn replies(mut reader: Reader, connection: quinn::Connection, waiting: Arc<Waiting>) {
+/// Delivers the replies of one channel to their callers. When the channel ends, fails all pending
+/// requests.
+async fn read_replies(
+    mut reader: FrameReader,
+    connection: quinn::Connection,
+    pending: Arc<PendingRequests>,
+) {
     let error = loop {
         match reader.next().await {
-            Ok(Some(frame)) => waiting.answer(&frame),
+            Ok(Some(frame)) => pending.complete(&frame),
             Ok(None) => break None,
             Err(error) => break Some(error),
         }
     };
-    give_up(&connection, &waiting, error);
+    fail_link(&connection, &pending, error);
 }
 
-/// Replies too long for a lane, each on a stream of its own.
-async fn long_replies(connection: quinn::Connection, waiting: Arc<Waiting>) {
+/// Receives replies that are too large for a channel, each on a dedicated stream.
+async fn read_large_replies(connection: quinn::Connection, pending: Arc<PendingRequests>) {
     while let Ok(stream) = connection.accept_uni().await {
-        let waiting = waiting.clone();
+        let pending = pending.clone();
         let connection = connection.clone();
         tokio::spawn(async move {
-            let mut reader = Reader::of_one(stream);
+            let mut reader = FrameReader::for_single_frame(stream);
             match reader.head().await {
-                // who has stopped waiting needs no bytes, and a server cannot make us hold what we never asked for
-                Ok(Some(head)) if !waiting.expects(head.id) => return,
+                // Skip replies with no pending request, so that a server cannot make this side
+                // buffer unrequested data.
+                Ok(Some(head)) if !pending.expects(head.id) => return,
                 Ok(_) => {}
-                Err(error) => return give_up(&connection, &waiting, Some(error)),
+                Err(error) => return fail_link(&connection, &pending, Some(error)),
             }
             match reader.next().await {
-                Ok(Some(frame)) => waiting.answer(&frame),
-                // somebody waits for what will never be whole
-                Ok(None) => give_up(&connection, &waiting, None),
-                Err(error) => give_up(&connection, &waiting, Some(error)),
+                Ok(Some(frame)) => pending.complete(&frame),
+                // A pending request will never get its reply.
+                Ok(None) => fail_link(&connection, &pending, None),
+                Err(error) => fail_link(&connection, &pending, Some(error)),
             }
         });
     }
 }
 
-/// Replies can no longer be trusted to come: tells everybody, and ends the connection if it has not ended by itself.
-fn give_up(connection: &quinn::Connection, waiting: &Waiting, error: Option<ReadError>) {
+/// Fails all pending requests and closes the connection if it is still open.
+fn fail_link(
+    connection: &quinn::Connection,
+    pending: &PendingRequests,
+    error: Option<FrameReadError>,
+) {
     let reason = match (connection.close_reason(), error) {
         (Some(reason), _) => CloseReason::from(reason).to_string(),
         (None, Some(error)) => error.to_string(),
-        (None, None) => "the peer ended the lane".to_owned(),
+        (None, None) => "the peer closed the channel".to_owned(),
     };
-    waiting.end(&reason);
-    close(connection, 1, b"lane ended");
+    pending.fail_all(&reason);
+    close(connection, 1, b"channel closed");
 }
 
-type Answered = Result<(Epoch, Reply), CallError>;
+type CallResult = Result<(Epoch, Reply), CallError>;
 
-/// The requests that wait, or why there can be none any more. Both live under one lock: a request that comes after the
-/// end must not wait for ever.
+/// The pending requests and, once the link has closed, the reason. One lock protects both, so that
+/// a request made after the close cannot wait forever.
 #[derive(Default)]
-struct Waiting(Mutex<Table>);
+struct PendingRequests(Mutex<PendingTable>);
 
 #[derive(Default)]
-struct Table {
-    open: HashMap<u64, oneshot::Sender<Answered>>,
-    ended: Option<String>,
+struct PendingTable {
+    open: HashMap<u64, oneshot::Sender<CallResult>>,
+    close_reason: Option<String>,
 }
 
-impl Waiting {
-    fn enter(self: &Arc<Self>, id: u64) -> Result<Wait, CallError> {
+impl PendingRequests {
+    fn register(self: &Arc<Self>, id: u64) -> Result<PendingReply, CallError> {
         let mut table = self.0.lock();
-        if let Some(reason) = &table.ended {
+        if let Some(reason) = &table.close_reason {
             return Err(CallError::Down(reason.clone()));
         }
         let (sender, receiver) = oneshot::channel();
         table.open.insert(id, sender);
-        Ok(Wait { receiver, table: self.clone(), id })
+        Ok(PendingReply { receiver, table: self.clone(), id })
     }
 
-    /// Whether somebody waits for this reply.
+    /// Returns true if a request with this ID is pending.
     fn expects(&self, id: u64) -> bool {
         self.0.lock().open.contains_key(&id)
     }
 
-    fn answer(&self, frame: &Frame) {
+    fn complete(&self, frame: &Frame) {
         let sender = self.0.lock().open.remove(&frame.id);
         if let Some(sender) = sender {
             let answer = frame.reply().map_err(|e| CallError::Lost(e.to_string()));
-            let _ = sender.send(answer); // whoever asked may have left
+            let _ = sender.send(answer); // The caller may have been cancelled.
         }
     }
 
-    fn end(&self, reason: &str) {
+    fn fail_all(&self, reason: &str) {
         let open = {
             let mut table = self.0.lock();
-            if table.ended.is_some() {
-                return; // the first reason is the right one
+            if table.close_reason.is_some() {
+                return; // Keep the first reason.
             }
-            table.ended = Some(reason.to_owned());
+            table.close_reason = Some(reason.to_owned());
             std::mem::take(&mut table.open)
         };
         for sender in open.into_values() {
@@ -396,22 +414,22 @@ impl Waiting {
     }
 }
 
-/// A place in the table; leaving it early takes the entry out.
-struct Wait {
-    receiver: oneshot::Receiver<Answered>,
-    table: Arc<Waiting>,
+/// A handle to a pending request. Dropping it removes the table entry.
+struct PendingReply {
+    receiver: oneshot::Receiver<CallResult>,
+    table: Arc<PendingRequests>,
     id: u64,
 }
 
-impl Wait {
-    async fn answer(mut self) -> Answered {
+impl PendingReply {
+    async fn receive(mut self) -> CallResult {
         (&mut self.receiver)
             .await
             .unwrap_or_else(|_| Err(CallError::Lost("the connection was dropped".into())))
     }
 }
 
-impl Drop for Wait {
+impl Drop for PendingReply {
     fn drop(&mut self) {
         self.table.0.lock().open.remove(&self.id);
     }
@@ -419,7 +437,7 @@ impl Drop for Wait {
 
 #[cfg(test)]
 mod tests {
-    use atoll_wire::{Kind, Pong, frame::encode_reply};
+    use atoll_wire::{MessageKind, Pong, frame::encode_reply};
 
     use super::*;
 
@@ -428,59 +446,58 @@ mod tests {
             node: 1,
             start_id: 0,
             fence: 0,
-            round_floor: 0,
-            roots: atoll_wire::Roots::default(),
+            min_round: 0,
+            roots: atoll_wire::RootsDigest::default(),
             wall_ms: 1_700_000_000_001,
             buckets: 0,
         });
-        let bytes = encode_reply(Kind::Ping, id, Epoch(3), &reply).unwrap().concat();
+        let bytes = encode_reply(MessageKind::Ping, id, Epoch(3), &reply).unwrap().concat();
         Frame::parse(&bytes.into()).unwrap()
     }
 
-    fn open(waiting: &Waiting) -> usize {
-        waiting.0.lock().open.len()
+    fn open(pending: &PendingRequests) -> usize {
+        pending.0.lock().open.len()
     }
 
-    /// Each reply finds its caller, in any order, and takes the entry with it.
+    /// Replies may arrive in any order, and each removes its entry.
     #[tokio::test]
-    async fn each_reply_finds_its_caller() {
-        let waiting = Arc::new(Waiting::default());
-        let (one, two) = (waiting.enter(1).unwrap(), waiting.enter(2).unwrap());
-        waiting.answer(&pong(2));
-        assert_eq!(open(&waiting), 1);
-        waiting.answer(&pong(1));
-        assert_eq!(open(&waiting), 0);
-        assert!(one.answer().await.is_ok() && two.answer().await.is_ok());
+    async fn each_reply_is_delivered_to_its_caller() {
+        let pending = Arc::new(PendingRequests::default());
+        let (one, two) = (pending.register(1).unwrap(), pending.register(2).unwrap());
+        pending.complete(&pong(2));
+        assert_eq!(open(&pending), 1);
+        pending.complete(&pong(1));
+        assert_eq!(open(&pending), 0);
+        assert!(one.receive().await.is_ok() && two.receive().await.is_ok());
     }
 
-    /// Whoever leaves early takes the entry out, also when he had begun to wait. A reply that comes later, or twice, or
-    /// to nobody at all finds nothing and does nothing.
+    /// This also holds after the caller has started waiting. Late, duplicate and unknown replies
+    /// are ignored.
     #[tokio::test]
-    async fn whoever_leaves_leaves_nothing_behind() {
-        let waiting = Arc::new(Waiting::default());
-        drop(waiting.enter(1).unwrap());
-        assert_eq!(open(&waiting), 0);
-        let gone = waiting.enter(2).unwrap().answer();
+    async fn cancelled_request_is_removed_from_table() {
+        let pending = Arc::new(PendingRequests::default());
+        drop(pending.register(1).unwrap());
+        assert_eq!(open(&pending), 0);
+        let gone = pending.register(2).unwrap().receive();
         tokio::select! { biased;
-            _ = gone => panic!("nobody has answered"),
+            _ = gone => panic!("no reply was sent"),
             () = std::future::ready(()) => (),
         }
-        assert_eq!(open(&waiting), 0);
+        assert_eq!(open(&pending), 0);
         for id in [1, 2, 2, 99] {
-            waiting.answer(&pong(id));
+            pending.complete(&pong(id));
         }
-        assert_eq!(open(&waiting), 0);
+        assert_eq!(open(&pending), 0);
     }
 
-    /// The end reaches those who wait and those who come later, and its first reason stays.
     #[tokio::test]
-    async fn the_end_reaches_everybody() {
-        let waiting = Arc::new(Waiting::default());
-        let early = waiting.enter(1).unwrap();
-        waiting.end("first");
-        waiting.end("second");
-        assert_eq!(early.answer().await, Err(CallError::Lost("first".into())));
-        assert_eq!(waiting.enter(2).err(), Some(CallError::Down("first".into())));
-        assert_eq!(open(&waiting), 0);
+    async fn close_fails_pending_and_later_requests_with_first_reason() {
+        let pending = Arc::new(PendingRequests::default());
+        let early = pending.register(1).unwrap();
+        pending.fail_all("first");
+        pending.fail_all("second");
+        assert_eq!(early.receive().await, Err(CallError::Lost("first".into())));
+        assert_eq!(pending.register(2).err(), Some(CallError::Down("first".into())));
+        assert_eq!(open(&pending), 0);
     }
 }

@@ -1,12 +1,13 @@
-//! Fault injection on links: what becomes of each datagram that a node sends to another.
+//! Fault injection for the datagrams that a node sends to other nodes.
 //!
-//! [`LinkFaults`] is held by whoever commands ([`LinkFaults::command`]) and by the socket, which asks it about every
-//! datagram. Rules name nodes; which addresses these are the node's view says, and goes on saying
-//! ([`LinkFaults::follow`]): a rule for a node that joins later waits for it. Only what goes to the address of a member is
-//! ever touched, so clients are not.
+//! [`LinkFaults`] is shared between the code that sets the faults ([`LinkFaults::set_faults`]) and
+//! the socket, which consults it for every datagram. Rules refer to node IDs, and
+//! [`LinkFaults::set_members`] maps these to addresses as the view changes, so a rule for a node
+//! takes effect once that node joins. Only traffic to members is affected, never traffic to
+//! clients.
 //!
-//! `line` is the judge of one link, and pure: the rules, a seed, the number of the datagram and the time decide. The
-//! socket (`faulty_socket`) only does what it says.
+//! `model` is the pure model of one link. Its decisions depend only on the rules, the seed, the
+//! datagram's sequence number and the time. The socket (`faulty_socket`) carries them out.
 
 use std::{
     collections::BTreeMap,
@@ -20,44 +21,44 @@ use atoll_wire::faults::LinkFault;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-mod line;
+mod model;
 
-pub(crate) use line::Fate;
-use line::Line;
+pub(crate) use model::DatagramOutcome;
+use model::LinkModel;
 
-/// The faults of all links that begin at one node.
+/// The faults on all outgoing links of one node.
 #[derive(Debug)]
 pub struct LinkFaults {
     me: NodeId,
-    began: Instant,
-    /// Whether any member has a rule: without one nothing else is looked at.
+    started: Instant,
+    /// True if any member has a rule. If not, the lock is skipped.
     any: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<LinkFaultState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct LinkFaultState {
     seed: u32,
     rules: BTreeMap<NodeId, Vec<LinkFault>>,
     members: Vec<(NodeId, SocketAddr)>,
-    /// Those that have rules, by where they are.
-    lines: BTreeMap<SocketAddr, (NodeId, Line)>,
+    /// The models of the members that have rules, by address.
+    models: BTreeMap<SocketAddr, (NodeId, LinkModel)>,
 }
 
 impl LinkFaults {
-    /// None yet. Must be made inside a runtime.
+    /// Creates an empty set of faults. Must be called inside a Tokio runtime.
     pub fn new(me: NodeId) -> Self {
         LinkFaults {
             me,
-            began: Instant::now(),
+            started: Instant::now(),
             any: AtomicBool::new(false),
             state: Mutex::default(),
         }
     }
 
-    /// These faults from now on, and no others. A link whose faults stay what they were goes on as if nothing had been
-    /// said; chance begins anew on the others.
-    pub fn command(&self, seed: u32, faults: &[LinkFault]) {
+    /// Replaces all faults. A link whose rules and seed are unchanged keeps its state. The random
+    /// sequences of all other links restart.
+    pub fn set_faults(&self, seed: u32, faults: &[LinkFault]) {
         let mut rules: BTreeMap<NodeId, Vec<LinkFault>> = BTreeMap::new();
         for fault in faults {
             rules.entry(fault.peer).or_default().push(fault.clone());
@@ -69,79 +70,79 @@ impl LinkFaults {
         let before = std::mem::replace(&mut state.rules, rules);
         let same_seed = state.seed == seed;
         state.seed = seed;
-        let State { rules, lines, .. } = &mut *state;
-        lines.retain(|_, (node, _)| same_seed && rules.get(node) == before.get(node));
-        self.draw_lines(&mut state);
+        let LinkFaultState { rules, models, .. } = &mut *state;
+        models.retain(|_, (node, _)| same_seed && rules.get(node) == before.get(node));
+        self.create_models(&mut state);
     }
 
-    /// These are the members, and where they are.
-    pub fn follow(&self, members: &[(NodeId, SocketAddr)]) {
+    /// Sets the cluster members and their addresses.
+    pub fn set_members(&self, members: &[(NodeId, SocketAddr)]) {
         let mut state = self.state.lock();
         state.members =
             members.iter().map(|(node, address)| (*node, canonical(*address))).collect();
-        let State { members, lines, .. } = &mut *state;
-        lines.retain(|address, (node, _)| members.contains(&(*node, *address)));
-        self.draw_lines(&mut state);
+        let LinkFaultState { members, models, .. } = &mut *state;
+        models.retain(|address, (node, _)| members.contains(&(*node, *address)));
+        self.create_models(&mut state);
     }
 
-    /// Each member with rules has a line.
-    fn draw_lines(&self, state: &mut State) {
-        let State { seed, rules, members, lines } = state;
+    /// Creates a model for each member that has rules but no model yet.
+    fn create_models(&self, state: &mut LinkFaultState) {
+        let LinkFaultState { seed, rules, members, models } = state;
         for (node, address) in members.iter().filter(|(node, _)| *node != self.me) {
             if let Some(rules) = rules.get(node) {
-                lines.entry(*address).or_insert_with(|| {
+                models.entry(*address).or_insert_with(|| {
                     let link = u64::from(self.me.0) << 32 | u64::from(node.0);
-                    (*node, Line::new(*seed, link, rules.clone()))
+                    (*node, LinkModel::new(*seed, link, rules.clone()))
                 });
             }
         }
-        self.any.store(!lines.is_empty(), Ordering::Release);
+        self.any.store(!models.is_empty(), Ordering::Release);
     }
 
-    /// Whether anything may happen to datagrams to this address.
-    pub(crate) fn touches(&self, to: SocketAddr) -> bool {
+    /// Returns true if any fault is active for this address.
+    pub(crate) fn has_faults(&self, to: SocketAddr) -> bool {
         self.any.load(Ordering::Acquire) && {
             let state = self.state.lock();
-            let line = state.lines.get(&canonical(to));
-            line.is_some_and(|(_, line)| line.has_rules_at(wall_ms()))
+            let model = state.models.get(&canonical(to));
+            model.is_some_and(|(_, model)| model.has_rules_at(wall_ms()))
         }
     }
 
-    /// What becomes of a datagram of so many bytes.
-    pub(crate) fn fate(&self, to: SocketAddr, bytes: usize) -> Fate {
+    /// Decides the delivery of a datagram of the given size.
+    pub(crate) fn delivery(&self, to: SocketAddr, bytes: usize) -> DatagramOutcome {
         let now = self.micros(Instant::now());
-        match self.state.lock().lines.get_mut(&canonical(to)) {
-            Some((_, line)) => line.fate(bytes, now, wall_ms()),
-            None => Fate::Arrives { at_micros: now, twice: false },
+        match self.state.lock().models.get_mut(&canonical(to)) {
+            Some((_, model)) => model.delivery(bytes, now, wall_ms()),
+            None => DatagramOutcome::Arrives { at_micros: now, duplicated: false },
         }
     }
 
-    /// Whether nothing arrives there at present, not even what is on its way.
+    /// Returns true if the link to this address is cut, which also drops datagrams in flight.
     pub(crate) fn is_cut(&self, to: SocketAddr) -> bool {
         self.state
             .lock()
-            .lines
+            .models
             .get(&canonical(to))
-            .is_some_and(|(_, line)| line.is_cut_at(wall_ms()))
+            .is_some_and(|(_, model)| model.is_cut_at(wall_ms()))
     }
 
-    /// The time of fates.
-    pub(crate) fn micros(&self, moment: Instant) -> u64 {
-        u64::try_from(moment.duration_since(self.began).as_micros()).unwrap_or(u64::MAX)
+    /// Converts an instant to the microsecond timeline of deliveries.
+    pub(crate) fn micros(&self, instant: Instant) -> u64 {
+        u64::try_from(instant.duration_since(self.started).as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// When that is.
-    pub(crate) fn moment(&self, micros: u64) -> Instant {
-        self.began + std::time::Duration::from_micros(micros)
+    /// Converts a delivery time to an instant.
+    pub(crate) fn instant(&self, micros: u64) -> Instant {
+        self.started + std::time::Duration::from_micros(micros)
     }
 }
 
-/// An IPv4 address that came through an IPv6 socket is the same place.
+/// Normalizes an IPv4-mapped IPv6 address to IPv4.
 fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-/// The true clock, by which faults begin and end.
+/// Returns the real wall clock time, which determines the active faults.
 fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -156,64 +157,65 @@ mod tests {
     }
 
     fn cut(peer: u32) -> LinkFault {
-        LinkFault { cut: true, ..LinkFault::to(NodeId(peer), "partition") }
+        LinkFault { cut: true, ..LinkFault::new(NodeId(peer), "partition") }
     }
 
-    fn touched(faults: &LinkFaults) -> Vec<u16> {
-        (1..6).filter(|port| faults.touches(at(*port)) && faults.is_cut(at(*port))).collect()
+    fn cut_ports(faults: &LinkFaults) -> Vec<u16> {
+        (1..6).filter(|port| faults.has_faults(at(*port)) && faults.is_cut(at(*port))).collect()
     }
 
-    /// Rules follow their nodes: to those that are there, to those that come later, and to another address; they touch
-    /// nobody else, and not the node itself.
+    /// Rules apply to current members, later members and changed addresses, but never to other
+    /// nodes or the local node.
     #[tokio::test]
-    async fn rules_follow_their_nodes() {
+    async fn rules_track_member_addresses() {
         let faults = LinkFaults::new(NodeId(1));
-        faults.command(0, &[cut(1), cut(2), cut(4)]);
-        assert_eq!(touched(&faults), []);
+        faults.set_faults(0, &[cut(1), cut(2), cut(4)]);
+        assert_eq!(cut_ports(&faults), []);
         let members = |ports: &[(u32, u16)]| -> Vec<_> {
             ports.iter().map(|(node, port)| (NodeId(*node), at(*port))).collect()
         };
-        faults.follow(&members(&[(1, 1), (2, 2), (3, 3)]));
-        assert_eq!(touched(&faults), [2]);
-        faults.follow(&members(&[(1, 1), (2, 2), (3, 3), (4, 4)]));
-        assert_eq!(touched(&faults), [2, 4]);
-        faults.follow(&members(&[(1, 1), (2, 5), (3, 2)]));
-        assert_eq!(touched(&faults), [5]);
-        faults.command(0, &[cut(3)]);
-        assert_eq!(touched(&faults), [2]);
-        faults.command(0, &[]);
-        assert_eq!(touched(&faults), []);
+        faults.set_members(&members(&[(1, 1), (2, 2), (3, 3)]));
+        assert_eq!(cut_ports(&faults), [2]);
+        faults.set_members(&members(&[(1, 1), (2, 2), (3, 3), (4, 4)]));
+        assert_eq!(cut_ports(&faults), [2, 4]);
+        faults.set_members(&members(&[(1, 1), (2, 5), (3, 2)]));
+        assert_eq!(cut_ports(&faults), [5]);
+        faults.set_faults(0, &[cut(3)]);
+        assert_eq!(cut_ports(&faults), [2]);
+        faults.set_faults(0, &[]);
+        assert_eq!(cut_ports(&faults), []);
         let mapped = SocketAddr::new("::ffff:127.0.0.1".parse().expect("an address"), 2);
-        faults.command(0, &[cut(3)]);
+        faults.set_faults(0, &[cut(3)]);
         assert!(faults.is_cut(mapped));
     }
 
-    /// To say the same again, or something of other links, does not begin the fates of a link anew; another seed does.
+    /// Repeating the same faults or changing other links does not restart a link's random sequence,
+    /// but a new seed does.
     #[tokio::test]
-    async fn fates_go_on_where_nothing_changes() {
+    async fn unchanged_link_keeps_its_random_sequence() {
         let flaky = LinkFault {
-            drop: atoll_wire::faults::SeededRng::of_million(500_000),
-            ..LinkFault::to(NodeId(2), "flaky")
+            drop: atoll_wire::faults::Probability::from_millionths(500_000),
+            ..LinkFault::new(NodeId(2), "flaky")
         };
-        let fates = |again: &dyn Fn(&LinkFaults, usize)| -> Vec<bool> {
+        let deliveries = |before_each: &dyn Fn(&LinkFaults, usize)| -> Vec<bool> {
             let faults = LinkFaults::new(NodeId(1));
-            faults.follow(&[(NodeId(2), at(2))]);
-            faults.command(7, std::slice::from_ref(&flaky));
+            faults.set_members(&[(NodeId(2), at(2))]);
+            faults.set_faults(7, std::slice::from_ref(&flaky));
             let lost = |number| {
-                again(&faults, number);
-                faults.fate(at(2), 100) == Fate::Lost
+                before_each(&faults, number);
+                faults.delivery(at(2), 100) == DatagramOutcome::Lost
             };
             (0..200).map(lost).collect()
         };
-        let once = fates(&|_, _| {});
-        let repeated = fates(&|faults, _| faults.command(7, std::slice::from_ref(&flaky)));
-        let beside = fates(&|faults, number| {
-            faults.command(7, &[flaky.clone(), cut(3 + number as u32 % 2)]);
+        let once = deliveries(&|_, _| {});
+        let repeated = deliveries(&|faults, _| faults.set_faults(7, std::slice::from_ref(&flaky)));
+        let with_other_links = deliveries(&|faults, number| {
+            faults.set_faults(7, &[flaky.clone(), cut(3 + number as u32 % 2)]);
         });
-        assert_eq!((&repeated, &beside), (&once, &once));
-        let reseeded = fates(&|faults, number| {
+        assert_eq!((&repeated, &with_other_links), (&once, &once));
+        let reseeded = deliveries(&|faults, number| {
             if number == 0 {
-                faults.command(8, std::slice::from_ref(&flaky));
+                faults.set_faults(8, std::slice::from_ref(&flaky));
             }
         });
         assert_ne!(reseeded, once);

@@ -1,12 +1,13 @@
-//! A network inside one process, with links that can be cut and weather on them: the second real [`Transport`].
+//! An in-process network with configurable faults: the second implementation of [`Transport`].
 //!
-//! Messages pass through the same frames as over QUIC, so what cannot be encoded cannot be said here either. A message
-//! on a cut link vanishes silently, as packets do: the caller's deadline decides. Nothing here reads a clock; chance comes
-//! from the seed that the network was given, so on tokio's paused clock a run is repeatable.
+//! Messages use the same frame encoding as over QUIC, so the same limits apply. A message on a cut
+//! link is dropped silently, and the caller's deadline ends the wait. This module reads no clock
+//! and draws all randomness from its seed, so runs on Tokio's paused clock are reproducible.
 //!
-//! What can go wrong on a link is its [`Weather`]. Messages that take differently long overtake each other. A node can be
-//! **paused**, as SIGSTOP does: what is sent to it or by it waits, and what it has begun for others goes on when it wakes.
-//! Its own background work goes on too, but nobody hears of it. A node that is unplugged does nothing more for anybody.
+//! [`LinkConditions`] describes the faults of a link. Messages with different delays can be
+//! reordered. A node can be **paused**, as with SIGSTOP: messages to and from it wait, and its
+//! request handlers are suspended until it resumes. Its background tasks keep running, but their
+//! messages are held back. An unplugged node stops handling requests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,223 +20,233 @@ use std::{
 
 use atoll_ring::{Epoch, NodeId};
 use atoll_wire::{
-    Envelope, Frame, Lane, Reply, Request, Role,
-    frame::{Encoded, encode_reply, encode_request},
+    Channel, Envelope, Frame, Reply, Request, Role,
+    frame::{EncodedFrame, encode_reply, encode_request},
 };
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
-use crate::{Answer, Boxed, CallError, Caller, Handler, Holder, Transport, rng::SeededRng};
+use crate::{
+    BoxFuture, CallError, Caller, CertificateHolder, Handler, HandlerReply, Transport,
+    rng::SeededRng,
+};
 
-mod dialect;
+mod compatibility;
 
-pub use dialect::Dialect;
+pub use compatibility::WireVersion;
 
-/// The network: who is on it, and what its links are like.
+/// A simulated network of nodes and links.
 pub struct Network {
-    state: Mutex<State>,
+    state: Mutex<MemoryNetworkState>,
 }
 
-struct State {
+struct MemoryNetworkState {
     nodes: BTreeMap<NodeId, Arc<dyn Handler>>,
-    /// Who waits for a paused node to wake.
+    /// The tasks waiting for each paused node to resume.
     paused: BTreeMap<NodeId, Vec<Waker>>,
-    cut: BTreeSet<Link>,
-    /// Nodes whose questions for newer views vanish.
-    kept_behind: BTreeSet<NodeId>,
-    weather: BTreeMap<Link, Weather>,
-    /// Nodes of other versions.
-    dialects: BTreeMap<NodeId, Dialect>,
+    cut: BTreeSet<LinkEndpoints>,
+    /// Nodes whose view queries are dropped.
+    view_blocked: BTreeSet<NodeId>,
+    conditions: BTreeMap<LinkEndpoints, LinkConditions>,
+    /// Nodes that emulate other versions.
+    wire_versions: BTreeMap<NodeId, WireVersion>,
     /// Clients that have a certificate of their own. All others are operators.
-    users: BTreeMap<NodeId, Arc<Holder>>,
-    chance: SeededRng,
+    users: BTreeMap<NodeId, Arc<CertificateHolder>>,
+    rng: SeededRng,
     traffic: Traffic,
 }
 
-/// From, to.
-type Link = (NodeId, NodeId);
+/// The source and destination of a link.
+type LinkEndpoints = (NodeId, NodeId);
 
-/// What a link does to messages. By default they arrive at once, and once.
+/// The faults of a link. By default, messages arrive immediately and exactly once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Weather {
-    /// The shortest and the longest way of a message, drawn for each. Timers count whole milliseconds.
+pub struct LinkConditions {
+    /// The minimum and maximum delay, sampled per message. Timers have millisecond resolution.
     pub delay: (Duration, Duration),
-    /// Of 1000 messages so many vanish.
+    /// The number of messages dropped per 1000.
     pub lost: u16,
-    /// Of 1000 requests between nodes that may be repeated so many arrive twice. The second reply is not heard.
-    pub doubled: u16,
+    /// The number of idempotent internode requests duplicated per 1000. The second reply is
+    /// discarded.
+    pub duplicated: u16,
 }
 
-/// What has been on the way since the beginning. A request and its reply are two messages.
+/// Message counts since the network was created. A request and its reply count as two messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Messages that were sent.
     pub sent: u64,
-    /// Of those, lost to the weather.
+    /// Messages dropped by random loss.
     pub lost: u64,
-    /// Of those, lost on links that are cut.
+    /// Messages dropped on cut links.
     pub cut: u64,
     /// Requests that were sent a second time.
-    pub doubled: u64,
+    pub duplicated: u64,
 }
 
 impl Network {
-    /// An empty network.
+    /// Creates an empty network.
     pub fn new() -> Arc<Self> {
-        Network::of_seed(0)
+        Network::with_seed(0)
     }
 
-    /// An empty network whose weather is drawn from this seed.
-    pub fn of_seed(seed: u64) -> Arc<Self> {
-        let state = State {
+    /// Creates an empty network whose random faults derive from this seed.
+    pub fn with_seed(seed: u64) -> Arc<Self> {
+        let state = MemoryNetworkState {
             nodes: BTreeMap::new(),
             paused: BTreeMap::new(),
             cut: BTreeSet::new(),
-            kept_behind: BTreeSet::new(),
-            weather: BTreeMap::new(),
-            dialects: BTreeMap::new(),
+            view_blocked: BTreeSet::new(),
+            conditions: BTreeMap::new(),
+            wire_versions: BTreeMap::new(),
             users: BTreeMap::new(),
-            chance: SeededRng::of_seed(seed),
+            rng: SeededRng::from_seed(seed),
             traffic: Traffic::default(),
         };
         Arc::new(Network { state: Mutex::new(state) })
     }
 
-    /// A node appears, or takes the place of its former life.
+    /// Connects a node, replacing any previous handler with the same ID.
     pub fn plug(&self, handler: Arc<dyn Handler>) {
         self.state.lock().nodes.insert(handler.node(), handler);
     }
 
-    /// A node disappears: calls to it fail at once, as to a port nobody listens on, and what it was about to answer is
-    /// never heard. What it was doing for a caller ends at its next step.
+    /// Disconnects a node. New calls to it fail immediately, as with a closed port. Its in-progress
+    /// requests stop at their next poll, and their replies are lost.
     pub fn unplug(&self, node: NodeId) {
         self.state.lock().nodes.remove(&node);
     }
 
-    /// Messages from `from` to `to` vanish, until [`Network::mend`].
+    /// Drops all messages from `from` to `to` until [`Network::heal`] is called.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.state.lock().cut.insert((from, to));
     }
 
-    /// Messages from `from` to `to` arrive again.
-    pub fn mend(&self, from: NodeId, to: NodeId) {
+    /// Restores the link from `from` to `to`.
+    pub fn heal(&self, from: NodeId, to: NodeId) {
         self.state.lock().cut.remove(&(from, to));
     }
 
-    /// No link is cut.
-    pub fn mend_all(&self) {
+    /// Restores all cut links.
+    pub fn heal_all(&self) {
         self.state.lock().cut.clear();
     }
 
-    /// Messages from `from` to `to` take this long.
-    pub fn slow(&self, from: NodeId, to: NodeId, delay: Duration) {
-        self.state.lock().weather.entry((from, to)).or_default().delay = (delay, delay);
+    /// Sets a fixed delay for messages from `from` to `to`.
+    pub fn set_delay(&self, from: NodeId, to: NodeId, delay: Duration) {
+        self.state.lock().conditions.entry((from, to)).or_default().delay = (delay, delay);
     }
 
-    /// What these nodes ask others for newer views vanishes, and nothing else does: they stay behind while everybody hears
-    /// them.
-    pub fn keep_behind(&self, nodes: BTreeSet<NodeId>) {
-        self.state.lock().kept_behind = nodes;
+    /// Drops only the view queries of these nodes, so that they stay reachable but keep a stale
+    /// view.
+    pub fn block_view_queries(&self, nodes: BTreeSet<NodeId>) {
+        self.state.lock().view_blocked = nodes;
     }
 
-    /// What the link does to messages from now on.
-    pub fn set_weather(&self, from: NodeId, to: NodeId, weather: Weather) {
-        self.state.lock().weather.insert((from, to), weather);
+    /// Sets the faults of the link from `from` to `to`.
+    pub fn set_conditions(&self, from: NodeId, to: NodeId, conditions: LinkConditions) {
+        self.state.lock().conditions.insert((from, to), conditions);
     }
 
-    /// From now on this node writes its messages as another version would.
-    pub fn set_dialect(&self, node: NodeId, dialect: Dialect) {
-        self.state.lock().dialects.insert(node, dialect);
+    /// Makes a node encode its messages as another version would.
+    pub fn set_wire_version(&self, node: NodeId, wire_version: WireVersion) {
+        self.state.lock().wire_versions.insert(node, wire_version);
     }
 
     /// Makes the client at this port present the given certificate instead of an operator's.
-    pub fn set_user(&self, client: NodeId, holder: Arc<Holder>) {
+    pub fn set_user(&self, client: NodeId, holder: Arc<CertificateHolder>) {
         self.state.lock().users.insert(client, holder);
     }
 
-    /// Stops a node in the middle of whatever it does, until [`Network::wake`].
+    /// Suspends a node until [`Network::resume`] is called.
     pub fn pause(&self, node: NodeId) {
         self.state.lock().paused.entry(node).or_default();
     }
 
-    /// A paused node goes on.
-    pub fn wake(&self, node: NodeId) {
+    /// Resumes a paused node.
+    pub fn resume(&self, node: NodeId) {
         let waiting = self.state.lock().paused.remove(&node).unwrap_or_default();
         waiting.into_iter().for_each(Waker::wake);
     }
 
-    /// What has been on the way so far.
+    /// Returns the message counts so far.
     pub fn traffic(&self) -> Traffic {
         self.state.lock().traffic
     }
 
-    /// The door of one node.
+    /// Returns the transport for one node.
     pub fn port(self: &Arc<Self>, me: NodeId) -> Arc<dyn Transport> {
-        Arc::new(Port { network: self.clone(), me })
+        Arc::new(MemoryTransport { network: self.clone(), me })
     }
 
-    /// One way; `None` if the message vanishes. Whether a link is cut is judged when the message arrives.
-    async fn travel(&self, from: NodeId, to: NodeId, frame: Encoded) -> Option<Bytes> {
-        self.awake(from).await;
+    /// Delivers a frame in one direction. Returns `None` if it is dropped. Cuts are checked on
+    /// arrival.
+    async fn deliver(&self, from: NodeId, to: NodeId, frame: EncodedFrame) -> Option<Bytes> {
+        self.wait_until_running(from).await;
         let delay = self.state.lock().send(from, to)?;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        self.awake(to).await;
+        self.wait_until_running(to).await;
         if !self.state.lock().arrives(from, to) {
             return None;
         }
-        let mut whole = BytesMut::with_capacity(frame[0].len() + frame[1].len());
-        whole.extend_from_slice(&frame[0]);
-        whole.extend_from_slice(&frame[1]);
-        Some(whole.freeze())
+        let mut bytes = BytesMut::with_capacity(frame[0].len() + frame[1].len());
+        bytes.extend_from_slice(&frame[0]);
+        bytes.extend_from_slice(&frame[1]);
+        Some(bytes.freeze())
     }
 
     /// Waits while the node is paused.
-    async fn awake(&self, node: NodeId) {
-        std::future::poll_fn(|context| match self.state.lock().holds_up(node, context) {
+    async fn wait_until_running(&self, node: NodeId) {
+        std::future::poll_fn(|context| match self.state.lock().park_if_paused(node, context) {
             true => Poll::Pending,
             false => Poll::Ready(()),
         })
         .await;
     }
 
-    /// The whole way of a request and its reply; `None` if either vanishes.
+    /// Delivers a request and its reply. Returns `None` if either is dropped.
     async fn round_trip(
         self: Arc<Self>,
         me: NodeId,
         to: NodeId,
-        frame: Encoded,
+        frame: EncodedFrame,
     ) -> Result<Option<(Epoch, Reply)>, CallError> {
-        let gone = || CallError::Lost("the node went away".into());
-        let Some(bytes) = self.travel(me, to, frame).await else { return Ok(None) };
+        let gone = || CallError::Lost("the node disconnected".into());
+        let Some(bytes) = self.deliver(me, to, frame).await else { return Ok(None) };
         let handler = self.handler(to).ok_or_else(gone)?;
         let frame = Frame::parse(&bytes)?;
         let (envelope, request) = frame.request()?;
-        let is_node = envelope.role == Role::Node; // a client's certificate names no member
+        let is_node = envelope.role == Role::Node; // A client's certificate does not name a member.
         let node = is_node.then_some(me);
         let user = self.state.lock().users.get(&me).cloned();
-        let holder = user.unwrap_or_else(|| Holder::of_memory(is_node));
+        let holder = user.unwrap_or_else(|| CertificateHolder::in_process(is_node));
         let caller = Caller { holder, node, address: None };
         let reply = match handler.clone().handle(caller, envelope, request) {
-            Answer::Now(reply) => reply,
-            Answer::Later(reply) => {
-                let at = Gate { network: self.clone(), node: to, handler: handler.clone(), reply };
-                at.await.ok_or_else(gone)?
+            HandlerReply::Ready(reply) => reply,
+            HandlerReply::Deferred(reply) => {
+                let pausable = PausableReply {
+                    network: self.clone(),
+                    node: to,
+                    handler: handler.clone(),
+                    reply,
+                };
+                pausable.await.ok_or_else(gone)?
             }
         };
         if !self.is_plugged(to, &handler) {
             return Err(gone());
         }
         let frame = encode_reply(frame.kind, 1, handler.epoch(), &reply)?;
-        let frame = self.dialect(to).write(frame);
+        let frame = self.wire_version(to).write(frame);
         drop(handler);
-        let Some(bytes) = self.travel(to, me, frame).await else { return Ok(None) };
+        let Some(bytes) = self.deliver(to, me, frame).await else { return Ok(None) };
         Ok(Some(Frame::parse(&bytes)?.reply()?))
     }
 
-    fn dialect(&self, node: NodeId) -> Dialect {
-        self.state.lock().dialects.get(&node).copied().unwrap_or_default()
+    fn wire_version(&self, node: NodeId) -> WireVersion {
+        self.state.lock().wire_versions.get(&node).copied().unwrap_or_default()
     }
 
     fn handler(&self, node: NodeId) -> Option<Arc<dyn Handler>> {
@@ -247,16 +258,16 @@ impl Network {
     }
 }
 
-impl State {
-    /// A message leaves: how long it takes, or nothing if it vanishes on the way.
+impl MemoryNetworkState {
+    /// Records a sent message and returns its delay, or `None` if it is dropped.
     fn send(&mut self, from: NodeId, to: NodeId) -> Option<Duration> {
         self.traffic.sent += 1;
-        let Some(Weather { delay: (shortest, longest), lost, .. }) =
-            self.weather.get(&(from, to)).copied()
+        let Some(LinkConditions { delay: (shortest, longest), lost, .. }) =
+            self.conditions.get(&(from, to)).copied()
         else {
             return Some(Duration::ZERO);
         };
-        if lost > 0 && self.chance.happens(lost.into()) {
+        if lost > 0 && self.rng.happens(lost.into()) {
             self.traffic.lost += 1;
             return None;
         }
@@ -264,8 +275,8 @@ impl State {
             return Some(shortest);
         }
         let micros = |delay: Duration| u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
-        let drawn = self.chance.between(micros(shortest), micros(longest));
-        Some(Duration::from_micros(drawn))
+        let delay_micros = self.rng.between(micros(shortest), micros(longest));
+        Some(Duration::from_micros(delay_micros))
     }
 
     fn arrives(&mut self, from: NodeId, to: NodeId) -> bool {
@@ -274,15 +285,16 @@ impl State {
         !cut
     }
 
-    fn doubles(&mut self, from: NodeId, to: NodeId) -> bool {
-        let doubled = self.weather.get(&(from, to)).map_or(0, |weather| weather.doubled);
-        let doubles = doubled > 0 && self.chance.happens(doubled.into());
-        self.traffic.doubled += u64::from(doubles);
-        doubles
+    fn duplicates(&mut self, from: NodeId, to: NodeId) -> bool {
+        let duplicated =
+            self.conditions.get(&(from, to)).map_or(0, |conditions| conditions.duplicated);
+        let duplicates = duplicated > 0 && self.rng.happens(duplicated.into());
+        self.traffic.duplicated += u64::from(duplicates);
+        duplicates
     }
 
-    /// Whether the node is paused; then whoever asks is woken with it.
-    fn holds_up(&mut self, node: NodeId, context: &Context<'_>) -> bool {
+    /// Returns true if the node is paused, and then registers the waker for when it resumes.
+    fn park_if_paused(&mut self, node: NodeId, context: &Context<'_>) -> bool {
         match self.paused.get_mut(&node) {
             Some(waiting) => {
                 waiting.push(context.waker().clone());
@@ -293,31 +305,32 @@ impl State {
     }
 }
 
-/// What a node does for a caller: not while it is paused, and no more once it is unplugged.
-struct Gate {
+/// A handler's reply future that is suspended while the node is paused and aborted when it is
+/// unplugged.
+struct PausableReply {
     network: Arc<Network>,
     node: NodeId,
     handler: Arc<dyn Handler>,
-    reply: Boxed<Reply>,
+    reply: BoxFuture<Reply>,
 }
 
-impl Future for Gate {
-    /// None: the node went away.
+impl Future for PausableReply {
+    /// `None` if the node was unplugged.
     type Output = Option<Reply>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Reply>> {
         if !self.network.is_plugged(self.node, &self.handler) {
             return Poll::Ready(None);
         }
-        if self.network.state.lock().holds_up(self.node, context) {
+        if self.network.state.lock().park_if_paused(self.node, context) {
             return Poll::Pending;
         }
         self.reply.as_mut().poll(context).map(Some)
     }
 }
 
-/// Whether a request may arrive twice without doing anything twice.
-fn may_repeat(envelope: &Envelope, request: &Request) -> bool {
+/// Returns true if a request can safely be delivered twice.
+fn is_idempotent(envelope: &Envelope, request: &Request) -> bool {
     let between_nodes = envelope.role == Role::Node;
     between_nodes
         && match request {
@@ -346,11 +359,11 @@ fn may_repeat(envelope: &Envelope, request: &Request) -> bool {
             | Request::Transact(_)
             | Request::List(_)
             | Request::Explain(_)
-            | Request::Legs(_)
+            | Request::HopLatencies(_)
             | Request::RepairStatus(_)
             | Request::RepairRun(_)
             | Request::Dump(_)
-            | Request::Remains(_)
+            | Request::Residual(_)
             | Request::Backup(_)
             | Request::Faults(_)
             | Request::Propose(_)
@@ -358,50 +371,52 @@ fn may_repeat(envelope: &Envelope, request: &Request) -> bool {
         }
 }
 
-struct Port {
+struct MemoryTransport {
     network: Arc<Network>,
     me: NodeId,
 }
 
-impl Transport for Port {
-    fn follow(&self, _: &[(NodeId, SocketAddr)]) {} // everybody is on this network
+impl Transport for MemoryTransport {
+    fn set_members(&self, _: &[(NodeId, SocketAddr)]) {} // All nodes are on this network.
 
     fn call(
         &self,
         to: NodeId,
-        _lane: Lane,
+        _channel: Channel,
         envelope: Envelope,
         request: Request,
-    ) -> Boxed<Result<(Epoch, Reply), CallError>> {
+    ) -> BoxFuture<Result<(Epoch, Reply), CallError>> {
         let (network, me) = (self.network.clone(), self.me);
         Box::pin(async move {
-            let frame = network.dialect(me).write(encode_request(1, &envelope, &request)?);
-            network.awake(me).await;
+            let frame = network.wire_version(me).write(encode_request(1, &envelope, &request)?);
+            network.wait_until_running(me).await;
             if network.handler(to).is_none() {
-                return Err(CallError::Down("nobody listens".into()));
+                return Err(CallError::Down("the node is not listening".into()));
             }
-            if matches!(request, Request::View(_)) && network.state.lock().kept_behind.contains(&me)
+            if matches!(request, Request::View(_))
+                && network.state.lock().view_blocked.contains(&me)
             {
-                return std::future::pending().await; // silence, as if the question were lost
+                return std::future::pending().await; // Never reply, as if the request were lost.
             }
-            if may_repeat(&envelope, &request) && network.state.lock().doubles(me, to) {
+            if is_idempotent(&envelope, &request) && network.state.lock().duplicates(me, to) {
                 tokio::spawn(network.clone().round_trip(me, to, frame.clone()));
             }
-            // a task of its own: whoever drops the call forgets the reply, not the request
-            let way = tokio::spawn(network.round_trip(me, to, frame));
-            match way.await {
+            // Use a separate task, so that dropping the call does not cancel the request.
+            let task = tokio::spawn(network.round_trip(me, to, frame));
+            match task.await {
                 Ok(Ok(Some(answer))) => Ok(answer),
-                Ok(Ok(None)) => std::future::pending().await, // silence: the deadline decides
+                // The message was dropped; the caller's deadline applies.
+                Ok(Ok(None)) => std::future::pending().await,
                 Ok(Err(error)) => Err(error),
                 Err(end) => match end.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),
-                    Err(_) => std::future::pending().await, // the runtime is going down, and we with it
+                    Err(_) => std::future::pending().await, // The runtime is shutting down.
                 },
             }
         })
     }
 
-    fn heard_from(&self, _: NodeId) {} // there are no connections here
+    fn on_peer_activity(&self, _: NodeId) {} // This network has no connections.
 
-    fn meet(&self, _: NodeId, _: SocketAddr) {} // nor addresses
+    fn add_provisional_peer(&self, _: NodeId, _: SocketAddr) {} // This network has no addresses.
 }

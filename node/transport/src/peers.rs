@@ -1,14 +1,15 @@
-//! Connections to the nodes of a cluster, kept up. Nodes and clients use the same.
+//! Persistent connections to the nodes of a cluster, used by both nodes and clients.
 //!
-//! For each node one task dials, publishes the link, waits for its end, and dials again with growing pauses. A call
-//! uses the link that stands, or hears at once why there is none; nobody waits for a dial unless he asks to
-//! ([`Peers::first_up`]).
+//! One task per node dials, publishes the link, waits for it to close, and redials with exponential
+//! backoff. A call uses the current link or fails immediately with the reason. Callers wait for a
+//! dial only through [`Peers::first_up`].
 //!
-//! A link ends when a certificate shown in it expires. The keeper does not wait for that: in the last [`REPLACE_IN_LAST`]
-//! it dials beside the link, and if the new one lasts longer (because either side was renewed), it takes the place of the
-//! old. Requests on the old one are answered; it ends with the last of them.
+//! A link closes when one of its certificates expires. During the last [`REPLACE_BEFORE_EXPIRY`],
+//! the task dials a second link, which replaces the first if it expires later because either side
+//! was renewed. The old link closes after its pending requests complete.
 //!
-//! A link to a peer whose certificate is revoked ends, and there is no other one until it shows a good one ([`Peers::obey`]).
+//! A link to a peer with a revoked certificate is closed and stays down until the peer presents a
+//! valid one ([`Peers::enforce_revocations`]).
 
 use std::{
     collections::BTreeMap,
@@ -18,131 +19,132 @@ use std::{
 };
 
 use atoll_ring::{Epoch, NodeId};
-use atoll_wire::{Access, Envelope, Lane, Reply, Request, Role};
+use atoll_wire::{AccessControl, Channel, Envelope, Reply, Request, Role};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
 };
 
-use crate::{Boxed, CallError, DialError, Expect, Link, Quic, Transport};
+use crate::{BoxFuture, CallError, DialError, ExpectedPeer, Link, Quic, Transport};
 
-/// Links to members, all but ourselves.
+/// The links to all other members.
 pub struct Peers {
     quic: Quic,
     role: Role,
     me: Option<NodeId>,
-    slots: Mutex<BTreeMap<NodeId, Slot>>,
+    slots: Mutex<BTreeMap<NodeId, PeerSlot>>,
     changed: Notify,
-    /// Whose certificates are revoked; only a node knows.
-    access: OnceLock<watch::Receiver<Arc<Access>>>,
-    itself: Weak<Peers>,
+    /// The source of revocations. Set only on nodes.
+    access: OnceLock<watch::Receiver<Arc<AccessControl>>>,
+    weak_self: Weak<Peers>,
 }
 
-struct Slot {
+struct PeerSlot {
     address: SocketAddr,
-    /// None of those that we were told to follow; see [`Transport::meet`].
-    is_stranger: bool,
-    link: Result<Arc<Link>, NoLink>,
-    /// Ends the pause before the next dial.
+    /// True if the peer is not in the member list; see [`Transport::add_provisional_peer`].
+    is_provisional: bool,
+    link: Result<Arc<Link>, LinkDown>,
+    /// Interrupts the backoff before the next dial.
     dial_now: Arc<Notify>,
-    keeper: JoinHandle<()>,
+    task: JoinHandle<()>,
 }
 
-/// Why there is no link.
+/// The reason why there is no link.
 #[derive(Clone)]
-enum NoLink {
-    /// The first dial is under way.
-    NotYet,
-    /// The last dial or link ended like this.
-    Because(String),
+enum LinkDown {
+    /// The first dial is in progress.
+    Connecting,
+    /// The last dial failed or the last link closed for this reason.
+    Failed(String),
 }
 
-impl NoLink {
+impl LinkDown {
     fn reason(self) -> String {
         match self {
-            NoLink::NotYet => NOT_YET.into(),
-            NoLink::Because(reason) => reason,
+            LinkDown::Connecting => NOT_CONNECTED_YET.into(),
+            LinkDown::Failed(reason) => reason,
         }
     }
 }
 
-/// What is said of a peer that was dialled and has neither let us in nor failed.
-pub const NOT_YET: &str = "not connected yet";
+/// The reason reported for a peer whose first dial is still in progress.
+pub const NOT_CONNECTED_YET: &str = "not connected yet";
 
-/// Why there is no link to a node that may be a member.
+/// The reason reported for a peer with a revoked certificate.
 const REVOKED: &str = "its certificate was revoked";
 
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Nodes that none of our views knows and to which there is a connection all the same. One is enough to learn a newer view.
-const STRANGERS_MAX: usize = 4;
+/// Maximum number of connections to nodes outside the local view. One is enough to fetch a newer
+/// view.
+const PROVISIONAL_PEERS_MAX: usize = 4;
 
-/// How long before its end a link may be replaced.
-pub const REPLACE_IN_LAST: Duration = Duration::from_secs(60);
+/// The period before a link's expiry during which it may be replaced.
+pub const REPLACE_BEFORE_EXPIRY: Duration = Duration::from_secs(60);
 
 impl Peers {
-    /// No peers yet; see [`Peers::set`].
+    /// Creates an empty set of peers; see [`Peers::set`].
     pub fn new(quic: Quic, role: Role, me: Option<NodeId>) -> Arc<Self> {
         let slots = Mutex::new(BTreeMap::new());
-        Arc::new_cyclic(|itself| Peers {
+        Arc::new_cyclic(|weak_self| Peers {
             quic,
             role,
             me,
             slots,
             changed: Notify::new(),
             access: OnceLock::new(),
-            itself: itself.clone(),
+            weak_self: weak_self.clone(),
         })
     }
 
-    /// Keeps up no connection to anybody whose certificate is revoked. Links that there are already are looked at when they are
-    /// made anew.
-    pub fn obey(&self, access: watch::Receiver<Arc<Access>>) {
+    /// Closes and refuses links to peers with revoked certificates. Existing links are first
+    /// checked when they reconnect.
+    pub fn enforce_revocations(&self, access: watch::Receiver<Arc<AccessControl>>) {
         let _ = self.access.set(access);
     }
 
-    /// Keeps up connections to exactly these.
+    /// Maintains connections to exactly these peers.
     pub fn set(self: &Arc<Self>, peers: &[(NodeId, SocketAddr)]) {
-        self.quic.follow(peers);
+        self.quic.set_members(peers);
         let mut slots = self.slots.lock();
         slots.retain(|node, slot| {
             let stays = peers.contains(&(*node, slot.address));
             if !stays {
-                slot.keeper.abort();
+                slot.task.abort();
             }
-            slot.is_stranger = false;
+            slot.is_provisional = false;
             stays
         });
-        self.changed.notify_waiters(); // somebody may wait for one who is no longer a member
+        self.changed.notify_waiters(); // A caller may be waiting for a node that was removed.
         for (node, address) in peers.iter().copied().filter(|(node, _)| Some(*node) != self.me) {
             slots.entry(node).or_insert_with(|| self.slot(node, address, false));
         }
     }
 
-    fn slot(self: &Arc<Self>, node: NodeId, address: SocketAddr, is_stranger: bool) -> Slot {
+    fn slot(self: &Arc<Self>, node: NodeId, address: SocketAddr, is_provisional: bool) -> PeerSlot {
         let dial_now = Arc::new(Notify::new());
-        let keeper = keep(Arc::downgrade(self), node, address, dial_now.clone());
-        let link = Err(NoLink::NotYet);
-        Slot { address, is_stranger, link, dial_now, keeper: tokio::spawn(keeper) }
+        let task = maintain_link(Arc::downgrade(self), node, address, dial_now.clone());
+        let link = Err(LinkDown::Connecting);
+        PeerSlot { address, is_provisional, link, dial_now, task: tokio::spawn(task) }
     }
 
-    /// Ends all connections.
+    /// Closes all connections.
     pub fn close(&self) {
         for (_, slot) in std::mem::take(&mut *self.slots.lock()) {
-            slot.keeper.abort();
+            slot.task.abort();
             if let Ok(link) = slot.link {
-                link.close(); // callers may still hold it
+                link.close(); // Callers may still hold references to it.
             }
         }
         self.changed.notify_waiters();
     }
 
-    /// The link to a node.
+    /// Returns the link to a node.
     ///
     /// # Errors
-    /// [`CallError::Down`] with the reason why there is none.
+    /// [`CallError::Down`] with the reason if there is none.
     pub fn link(&self, node: NodeId) -> Result<Arc<Link>, CallError> {
         match self.slots.lock().get(&node) {
             Some(slot) => slot.link.clone().map_err(|e| CallError::Down(e.reason())),
@@ -150,39 +152,39 @@ impl Peers {
         }
     }
 
-    /// Those of `nodes` that are connected, in their order.
+    /// Returns the connected nodes among `nodes`, in the same order.
     pub fn up(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         let slots = self.slots.lock();
         let is_up = |node: &&NodeId| slots.get(node).is_some_and(|slot| slot.link.is_ok());
         nodes.iter().filter(is_up).copied().collect()
     }
 
-    /// Waits until one of `nodes` is connected and returns those that are; empty as soon as each has failed at least
-    /// once. Brings no limit of its own: a first dial ends within [`crate::tls::DIAL_LIMIT`], and is repeated while the node is
-    /// busy.
+    /// Waits until one of `nodes` is connected and returns the connected ones. Returns an empty
+    /// list once each has failed at least once. The caller must apply its own timeout: a first dial
+    /// ends within [`crate::tls::DIAL_TIMEOUT`], but is retried while the node is busy.
     pub async fn first_up(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
-            changed.as_mut().enable(); // from here on no change is missed
+            changed.as_mut().enable(); // Register before checking, so that no change is missed.
             let up = self.up(nodes);
-            if !up.is_empty() || !self.any_undecided(nodes) {
+            if !up.is_empty() || !self.any_connecting(nodes) {
                 return up;
             }
             changed.await;
         }
     }
 
-    fn any_undecided(&self, nodes: &[NodeId]) -> bool {
+    fn any_connecting(&self, nodes: &[NodeId]) -> bool {
         let slots = self.slots.lock();
-        nodes
-            .iter()
-            .any(|node| matches!(slots.get(node), Some(Slot { link: Err(NoLink::NotYet), .. })))
+        nodes.iter().any(|node| {
+            matches!(slots.get(node), Some(PeerSlot { link: Err(LinkDown::Connecting), .. }))
+        })
     }
 
-    /// Says how it stands with a node, and wakes who waits for that. A keeper that was aborted may still get here on another thread:
-    /// `dial_now` tells whether the slot is its own.
-    fn publish(&self, node: NodeId, dial_now: &Arc<Notify>, link: Result<Arc<Link>, NoLink>) {
+    /// Stores a node's link state and wakes the waiters. An aborted task may still get here on
+    /// another thread, so `dial_now` identifies whether the slot belongs to the caller.
+    fn publish(&self, node: NodeId, dial_now: &Arc<Notify>, link: Result<Arc<Link>, LinkDown>) {
         if let Some(slot) = self.slots.lock().get_mut(&node)
             && Arc::ptr_eq(&slot.dial_now, dial_now)
         {
@@ -193,7 +195,7 @@ impl Peers {
 }
 
 impl Drop for Peers {
-    /// A keeper holds no claim on us, but it holds its link.
+    /// Closes the links, which the connection tasks would otherwise keep open.
     fn drop(&mut self) {
         self.close();
     }
@@ -203,15 +205,15 @@ impl Transport for Peers {
     fn call(
         &self,
         to: NodeId,
-        lane: Lane,
+        channel: Channel,
         envelope: Envelope,
         request: Request,
-    ) -> Boxed<Result<(Epoch, Reply), CallError>> {
+    ) -> BoxFuture<Result<(Epoch, Reply), CallError>> {
         let link = self.link(to);
-        Box::pin(async move { link?.call(lane, &envelope, &request).await })
+        Box::pin(async move { link?.call(channel, &envelope, &request).await })
     }
 
-    fn heard_from(&self, node: NodeId) {
+    fn on_peer_activity(&self, node: NodeId) {
         if let Some(slot) = self.slots.lock().get(&node)
             && slot.link.is_err()
         {
@@ -219,111 +221,120 @@ impl Transport for Peers {
         }
     }
 
-    fn meet(&self, node: NodeId, address: SocketAddr) {
-        let Some(peers) = self.itself.upgrade() else { return };
+    fn add_provisional_peer(&self, node: NodeId, address: SocketAddr) {
+        let Some(peers) = self.weak_self.upgrade() else { return };
         let mut slots = self.slots.lock();
-        let strangers = slots.values().filter(|slot| slot.is_stranger).count();
-        if strangers < STRANGERS_MAX && Some(node) != self.me {
+        let provisional = slots.values().filter(|slot| slot.is_provisional).count();
+        if provisional < PROVISIONAL_PEERS_MAX && Some(node) != self.me {
             slots.entry(node).or_insert_with(|| peers.slot(node, address, true));
         }
     }
 
-    fn follow(&self, members: &[(NodeId, SocketAddr)]) {
-        if let Some(peers) = self.itself.upgrade() {
+    fn set_members(&self, members: &[(NodeId, SocketAddr)]) {
+        if let Some(peers) = self.weak_self.upgrade() {
             peers.set(members);
         }
     }
 }
 
-/// Dials a peer for ever.
-async fn keep(peers: Weak<Peers>, node: NodeId, address: SocketAddr, dial_now: Arc<Notify>) {
-    let (mut pause, mut is_decided) = (PAUSE_MIN, false);
+/// Maintains the link to a peer until the task is aborted or `Peers` is dropped.
+async fn maintain_link(
+    peers: Weak<Peers>,
+    node: NodeId,
+    address: SocketAddr,
+    dial_now: Arc<Notify>,
+) {
+    let (mut backoff, mut has_failed) = (BACKOFF_MIN, false);
     loop {
-        let Some(held) = peers.upgrade() else { return };
-        let (quic, role, me) = (held.quic.clone(), held.role, held.me);
-        drop(held);
-        let dial = || quic.dial(address, Expect::Node(node), role, me);
-        let reason = match dial_again_when_told(dial, &dial_now).await {
-            // many have begun at once; whoever waits for a first link shall not be told that there is none
-            Err(DialError::Busy) if !is_decided => {
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+        let Some(owner) = peers.upgrade() else { return };
+        let (quic, role, me) = (owner.quic.clone(), owner.role, owner.me);
+        drop(owner);
+        let dial = || quic.dial(address, ExpectedPeer::Node(node), role, me);
+        let reason = match dial_with_redial(dial, &dial_now).await {
+            // The peer is busy with many handshakes. Retry without failing callers that wait for
+            // the first link.
+            Err(DialError::Busy) if !has_failed => {
+                tokio::time::sleep(backoff).await;
+                backoff = (backoff * 2).min(BACKOFF_MAX);
                 continue;
             }
             Ok(link) => {
-                pause = PAUSE_MIN;
+                backoff = BACKOFF_MIN;
                 let mut link = Arc::new(link);
                 tracing::debug!(%node, %address, "connected");
                 loop {
-                    let Some(held) = peers.upgrade() else { return };
-                    let access = held.access.get().cloned();
+                    let Some(owner) = peers.upgrade() else { return };
+                    let access = owner.access.get().cloned();
                     if access.as_ref().is_some_and(|access| link.is_revoked(&access.borrow())) {
                         link.close();
                         break REVOKED.to_owned();
                     }
-                    held.publish(node, &dial_now, Ok(link.clone()));
-                    drop(held);
+                    owner.publish(node, &dial_now, Ok(link.clone()));
+                    drop(owner);
                     tokio::select! { biased;
                         end = link.closed() => break end.to_string(),
-                        () = revoked(&link, access) => {} // and the next round says so
-                        successor = succeed(&link, &dial) => link = successor,
+                        // The next iteration reports the revocation.
+                        () = wait_for_revocation(&link, access) => {}
+                        replacement = dial_replacement(&link, &dial) => link = replacement,
                     }
                 }
             }
             Err(error) => error.to_string(),
         };
         tracing::debug!(%node, %address, %reason, "not connected");
-        let Some(held) = peers.upgrade() else { return };
-        held.publish(node, &dial_now, Err(NoLink::Because(reason)));
-        drop(held);
-        is_decided = true;
-        // also whoever is told to hurry leaves a moment: a peer that refuses us may speak to us all the time
-        tokio::time::sleep(PAUSE_MIN).await;
+        let Some(owner) = peers.upgrade() else { return };
+        owner.publish(node, &dial_now, Err(LinkDown::Failed(reason)));
+        drop(owner);
+        has_failed = true;
+        // Always wait the minimum backoff, because a peer that rejects this node may keep
+        // triggering redials.
+        tokio::time::sleep(BACKOFF_MIN).await;
         tokio::select! { biased;
             () = dial_now.notified() => {}
-            () = tokio::time::sleep(pause - PAUSE_MIN) => {}
+            () = tokio::time::sleep(backoff - BACKOFF_MIN) => {}
         }
-        pause = (pause * 2).min(PAUSE_MAX);
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }
 
-/// Waits until the certificate at the other end is revoked.
-async fn revoked(link: &Link, access: Option<watch::Receiver<Arc<Access>>>) {
-    let is_revoked = |access: &Arc<Access>| link.is_revoked(access);
-    let is_over = match access {
+/// Waits until the peer's certificate is revoked.
+async fn wait_for_revocation(link: &Link, access: Option<watch::Receiver<Arc<AccessControl>>>) {
+    let is_revoked = |access: &Arc<AccessControl>| link.is_revoked(access);
+    let was_revoked = match access {
         Some(mut access) => access.wait_for(is_revoked).await.is_ok(),
         None => false,
     };
-    if !is_over {
+    if !was_revoked {
         std::future::pending().await
     }
 }
 
-/// Waits until the end of a link is near, then dials until there is a link that lasts longer.
-async fn succeed<D: Future<Output = Result<Link, DialError>>>(
+/// Waits until a link is about to expire, then dials until it gets one that expires later.
+async fn dial_replacement<D: Future<Output = Result<Link, DialError>>>(
     link: &Link,
     dial: impl Fn() -> D,
 ) -> Arc<Link> {
     loop {
-        // the clock may be set and the machine may sleep, so no pause is longer than this one
-        let left = link.expires().duration_since(SystemTime::now()).unwrap_or_default();
-        if left > REPLACE_IN_LAST {
-            tokio::time::sleep((left - REPLACE_IN_LAST).min(REPLACE_IN_LAST / 2)).await;
+        // Limit each sleep, because the clock may be adjusted or the machine suspended.
+        let remaining = link.expires().duration_since(SystemTime::now()).unwrap_or_default();
+        if remaining > REPLACE_BEFORE_EXPIRY {
+            tokio::time::sleep((remaining - REPLACE_BEFORE_EXPIRY).min(REPLACE_BEFORE_EXPIRY / 2))
+                .await;
             continue;
         }
-        if let Ok(successor) = dial().await
-            && successor.expires() > link.expires()
+        if let Ok(replacement) = dial().await
+            && replacement.expires() > link.expires()
         {
-            return Arc::new(successor);
+            return Arc::new(replacement);
         }
-        // neither side is renewed yet: a handful of attempts, closer to each other as the end comes nearer
-        tokio::time::sleep((left / 2).max(PAUSE_MAX)).await;
+        // Neither side has been renewed yet. Retry at shorter intervals as the expiry approaches.
+        tokio::time::sleep((remaining / 2).max(BACKOFF_MAX)).await;
     }
 }
 
-/// Dials. If the peer shows up meanwhile, dials a second time beside the first: an unanswered dial repeats its packets
-/// at growing intervals and may notice only a second later.
-async fn dial_again_when_told<D: Future<Output = Result<Link, DialError>>>(
+/// Dials, and starts a second dial in parallel if the peer becomes active meanwhile. An unanswered
+/// dial retransmits at growing intervals and might take another second to connect.
+async fn dial_with_redial<D: Future<Output = Result<Link, DialError>>>(
     dial: impl Fn() -> D,
     dial_now: &Notify,
 ) -> Result<Link, DialError> {

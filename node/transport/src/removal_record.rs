@@ -1,12 +1,12 @@
 //! The removal record: a file with a cluster's revocations and removed grants.
 //!
-//! The record is kept outside the data directories, so it survives when those are restored from a
-//! backup or rolled back. Each node keeps one beside its key, and `atoll` keeps one beside the
-//! operator's certificate and in the cluster's folder. It holds removals only, so applying an
+//! The record is stored outside the data directories, so it survives when those are restored from a
+//! backup or rolled back. Each node stores one next to its key, and `atoll` stores one next to the
+//! operator's certificate and in the cluster's directory. It holds removals only, so applying an
 //! outdated record never gives a user a right.
 //!
-//! The file is named `removed-access-<cluster ID>` and holds an encoded [`Access`] followed by its
-//! BLAKE3 hash. It does not exist while nothing has been removed.
+//! The file is named `removed-access-<cluster ID>` and holds an encoded [`AccessControl`] followed
+//! by its BLAKE3 hash. It does not exist until something has been removed.
 
 use std::{
     fs::{self, File},
@@ -15,7 +15,7 @@ use std::{
 };
 
 use atoll_ring::ClusterId;
-use atoll_wire::Access;
+use atoll_wire::AccessControl;
 
 use crate::small_file::{self, VIEW_BYTES_MAX};
 
@@ -30,21 +30,21 @@ pub struct RecordError {
     source: io::Error,
 }
 
-/// Returns the folder that contains a file.
-pub fn folder_of(file: &Path) -> &Path {
-    file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+/// Returns the directory that contains a file.
+pub fn parent_dir(file: &Path) -> &Path {
+    file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Returns the path of a cluster's record in a folder.
-pub fn path(folder: &Path, cluster: ClusterId) -> PathBuf {
-    folder.join(format!("{PREFIX}{cluster}"))
+/// Returns the path of a cluster's record in a directory.
+pub fn path(dir: &Path, cluster: ClusterId) -> PathBuf {
+    dir.join(format!("{PREFIX}{cluster}"))
 }
 
 /// Reads a record. Returns `None` if the file does not exist.
 ///
 /// # Errors
 /// The file cannot be read or is corrupt.
-pub fn load(path: &Path) -> Result<Option<Access>, RecordError> {
+pub fn load(path: &Path) -> Result<Option<AccessControl>, RecordError> {
     let failed = |source| RecordError { operation: "read", path: path.into(), source };
     let bytes = match small_file::read(path, VIEW_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -53,7 +53,7 @@ pub fn load(path: &Path) -> Result<Option<Access>, RecordError> {
     let access = bytes
         .split_last_chunk::<{ blake3::OUT_LEN }>()
         .filter(|(encoded, hash)| blake3::hash(encoded) == **hash)
-        .and_then(|(encoded, _)| Access::decode(encoded).ok());
+        .and_then(|(encoded, _)| AccessControl::decode(encoded).ok());
     let corrupt = "the file is corrupt; `atoll cluster grants` rewrites it from a running cluster";
     match access {
         Some(access) => Ok(Some(access.removals())),
@@ -61,15 +61,15 @@ pub fn load(path: &Path) -> Result<Option<Access>, RecordError> {
     }
 }
 
-/// Joins all records in a folder, for a reader that does not know the cluster's ID.
-pub(crate) fn load_any(folder: &Path) -> Result<Access, RecordError> {
-    let failed = |source| RecordError { operation: "find", path: folder.into(), source };
-    let mut all = Access::default();
-    for entry in fs::read_dir(folder).map_err(failed)? {
+/// Merges all records in a directory, for a reader that does not know the cluster ID.
+pub(crate) fn load_any(dir: &Path) -> Result<AccessControl, RecordError> {
+    let failed = |source| RecordError { operation: "find", path: dir.into(), source };
+    let mut all = AccessControl::default();
+    for entry in fs::read_dir(dir).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name();
         let cluster = name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.parse().ok());
         if let Some(cluster) = cluster
-            && let Some(recorded) = load(&path(folder, cluster))?
+            && let Some(recorded) = load(&path(dir, cluster))?
         {
             all.join(&recorded);
         }
@@ -82,10 +82,10 @@ pub(crate) fn load_any(folder: &Path) -> Result<Access, RecordError> {
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn update(path: &Path, access: &Access) -> Result<(), RecordError> {
+pub fn update(path: &Path, access: &AccessControl) -> Result<(), RecordError> {
     let changed = || {
         let recorded =
-            load(path).map(|found| found.unwrap_or_else(|| Access::default().removals()));
+            load(path).map(|found| found.unwrap_or_else(|| AccessControl::default().removals()));
         let mut joined = access.clone();
         recorded.iter().for_each(|recorded| joined.join(recorded));
         Some(joined.removals()).filter(|next| recorded.as_ref().ok() != Some(next))
@@ -103,7 +103,7 @@ pub fn update(path: &Path, access: &Access) -> Result<(), RecordError> {
         file.write_all(blake3::hash(&encoded).as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;
-        File::open(folder_of(path))?.sync_all()
+        File::open(parent_dir(path))?.sync_all()
     };
     write().map_err(|source| RecordError { operation: "write", path: path.into(), source })
 }

@@ -1,9 +1,10 @@
-//! A certificate that is renewed while its node runs.
+//! Certificate reloading on a running node.
 //!
-//! [`Renewal`] reads the node's certificate and key again every [`LOOK_EVERY`]. When they are others than those that are
-//! shown, and peers would accept them, the endpoint shows them from the next handshake on; nobody has to tell the node, and
-//! no connection is dropped. Their content is compared and not their time, because a copy may keep the time of its
-//! original. A pair that is of no use changes nothing: the node says why, in its log and in its status, and looks again.
+//! [`Renewal`] rereads the node's certificate and key every [`RELOAD_INTERVAL`]. If they have
+//! changed and peers would accept them, the endpoint uses them from the next handshake. This needs
+//! no signal and drops no connections. Files are compared by content, because a copy may preserve
+//! the modification time. An unusable pair is ignored, reported in the log and the node status, and
+//! checked again later.
 
 use std::{
     fmt,
@@ -19,23 +20,24 @@ use parking_lot::Mutex;
 
 use crate::{Identity, IdentityError, IdentityFiles, Quic};
 
-/// How often the files are read again.
-pub const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// The interval at which the files are reread.
+pub const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
-/// From how long before its end on a certificate is spoken of, by the node and by `atoll status`.
-pub const REMIND_IN_LAST: Duration = Duration::from_secs(30 * 86_400);
+/// The period before expiry during which the node and `atoll status` warn about a certificate.
+pub const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
-/// Looks after the certificate of one node.
+/// Reloads the certificate of one node.
 pub struct Renewal {
     quic: Quic,
     node: NodeId,
     files: IdentityFiles,
-    shown: blake3::Hash,
-    reminded_of_days: Option<u64>,
+    active_fingerprint: blake3::Hash,
+    last_warning_days: Option<u64>,
     state: Arc<CertificateState>,
 }
 
-/// What a node knows of its own certificate. The default is that of a node without one, as in a network in memory.
+/// The status of a node's certificate. The default represents a node without one, as on the
+/// in-memory network.
 #[derive(Debug, Default)]
 pub struct CertificateState {
     expires_ms: AtomicU64,
@@ -43,13 +45,14 @@ pub struct CertificateState {
 }
 
 impl CertificateState {
-    /// When the certificate that is shown expires, milliseconds since 1970; 0 = there is none.
+    /// Returns the expiry time of the active certificate in milliseconds since 1970; 0 if there is
+    /// none.
     pub fn expires_ms(&self) -> u64 {
         self.expires_ms.load(Ordering::Relaxed)
     }
 
-    /// What is wrong with the certificate in the files, which is the one that is shown or should take its place; empty =
-    /// nothing.
+    /// Returns the problem with the certificate on disk, whether it is the active one or a
+    /// replacement; empty if there is none.
     pub fn problem(&self) -> String {
         self.problem.lock().clone()
     }
@@ -58,133 +61,136 @@ impl CertificateState {
         let since_1970 = expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let ms = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
         self.expires_ms.store(ms, Ordering::Relaxed);
-        self.say(String::new());
+        self.set_problem(String::new());
     }
 
-    fn say(&self, problem: String) {
+    fn set_problem(&self, problem: String) {
         *self.problem.lock() = problem;
     }
 }
 
-/// What a look has shown.
+/// The outcome of a reload.
 #[derive(Debug)]
-pub enum Looked {
-    /// Nothing new: the files hold what is shown, or what was refused at the last look.
+pub enum ReloadOutcome {
+    /// The files contain the active certificate, or were already rejected for the same reason.
     Unchanged,
-    /// There was another certificate, and it is shown from now on. It expires at this time.
+    /// A new certificate with this expiry time is now active.
     Renewed(SystemTime),
-    /// The files hold nothing that others would accept, and that was not said before. The former certificate is shown.
-    Refused(Refusal),
+    /// The files were rejected for a new reason. The previous certificate stays active.
+    Rejected(ReloadError),
 }
 
-/// Why files were refused.
+/// The reason why the files were rejected.
 #[derive(Debug)]
-pub enum Refusal {
-    /// They are not an identity, or not a good one.
+pub enum ReloadError {
+    /// The identity is unreadable or invalid.
     Identity(IdentityError),
-    /// They are the identity of somebody else than this node.
+    /// The certificate does not belong to this node.
     OtherNode(NodeId),
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for ReloadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refusal::Identity(error) => error.fmt(f),
-            Refusal::OtherNode(node) => write!(f, "the new certificate is not that of {node}"),
+            ReloadError::Identity(error) => error.fmt(f),
+            ReloadError::OtherNode(node) => {
+                write!(f, "the new certificate is not valid for {node}")
+            }
         }
     }
 }
 
 impl Renewal {
-    /// Begins with the identity that the endpoint was bound with. A certificate that is no good from the start is only
-    /// spoken of: it may be renewed.
+    /// Starts from the identity with which the endpoint was bound. An invalid certificate is only
+    /// reported, because it can still be renewed.
     pub fn new(quic: Quic, identity: &Identity, node: NodeId) -> Self {
         let files = identity.files().clone();
         let state = Arc::new(CertificateState::default());
         state.set(identity.expires());
         if let Err(error) = identity.check(SystemTime::now()) {
-            tracing::error!(%error, "nobody will accept this node's certificate");
-            state.say(error.to_string());
+            tracing::error!(%error, "this node's certificate is invalid; peers will reject it");
+            state.set_problem(error.to_string());
         }
-        let shown = identity.fingerprint();
-        Renewal { quic, node, files, shown, reminded_of_days: None, state }
+        let active_fingerprint = identity.fingerprint();
+        Renewal { quic, node, files, active_fingerprint, last_warning_days: None, state }
     }
 
-    /// Where the present state can be read at any time.
+    /// Returns a shared handle to the certificate status.
     pub fn state(&self) -> Arc<CertificateState> {
         self.state.clone()
     }
 
-    /// Looks every [`LOOK_EVERY`], for ever.
+    /// Reloads the files every [`RELOAD_INTERVAL`] until the runtime shuts down.
     pub async fn run(mut self) {
         loop {
-            self.remind();
-            tokio::time::sleep(LOOK_EVERY).await;
-            // the files may lie on a disk that does not answer, which must not hold up the node
-            let Ok(back) = tokio::task::spawn_blocking(move || {
-                self.look();
+            self.warn_if_expiring();
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            // An unresponsive disk must not block the node.
+            let Ok(renewal) = tokio::task::spawn_blocking(move || {
+                self.reload();
                 self
             })
             .await
             else {
-                return; // the runtime ends
+                return; // The runtime is shutting down.
             };
-            self = back;
+            self = renewal;
         }
     }
 
-    /// Looks once.
-    pub fn look(&mut self) -> Looked {
-        match self.take() {
+    /// Reloads the files once.
+    pub fn reload(&mut self) -> ReloadOutcome {
+        match self.try_reload() {
             Ok(None) => {
-                self.state.say(String::new());
-                Looked::Unchanged
+                self.state.set_problem(String::new());
+                ReloadOutcome::Unchanged
             }
             Ok(Some(expires)) => {
                 tracing::info!(expires_in_days = days_left(expires), "certificate renewed");
                 self.state.set(expires);
-                self.reminded_of_days = None;
-                Looked::Renewed(expires)
+                self.last_warning_days = None;
+                ReloadOutcome::Renewed(expires)
             }
-            Err(refusal) if refusal.to_string() == self.state.problem() => Looked::Unchanged,
-            Err(refusal) => {
-                tracing::error!(%refusal, "certificate not renewed; the former one stays");
-                self.state.say(refusal.to_string());
-                Looked::Refused(refusal)
+            Err(error) if error.to_string() == self.state.problem() => ReloadOutcome::Unchanged,
+            Err(error) => {
+                tracing::error!(%error, "cannot reload the certificate; keeping the previous one");
+                self.state.set_problem(error.to_string());
+                ReloadOutcome::Rejected(error)
             }
         }
     }
 
-    /// Shows what the files hold, if it is good; `None` if it is shown already.
-    fn take(&mut self) -> Result<Option<SystemTime>, Refusal> {
+    /// Activates the identity in the files if it is valid. Returns `None` if it is already active.
+    fn try_reload(&mut self) -> Result<Option<SystemTime>, ReloadError> {
         let IdentityFiles { authority, certificate, key } = &self.files;
-        let identity = Identity::load(authority, certificate, key).map_err(Refusal::Identity)?;
-        if identity.fingerprint() == self.shown {
-            identity.check(SystemTime::now()).map_err(Refusal::Identity)?;
+        let identity =
+            Identity::load(authority, certificate, key).map_err(ReloadError::Identity)?;
+        if identity.fingerprint() == self.active_fingerprint {
+            identity.check(SystemTime::now()).map_err(ReloadError::Identity)?;
             return Ok(None);
         }
-        if !identity.names(self.node) {
-            return Err(Refusal::OtherNode(self.node));
+        if !identity.is_for_node(self.node) {
+            return Err(ReloadError::OtherNode(self.node));
         }
-        self.quic.renew(&identity).map_err(Refusal::Identity)?;
-        self.shown = identity.fingerprint();
+        self.quic.renew(&identity).map_err(ReloadError::Identity)?;
+        self.active_fingerprint = identity.fingerprint();
         Ok(Some(identity.expires()))
     }
 
-    /// Speaks of the end when it comes near, once a day.
-    fn remind(&mut self) {
+    /// Logs a warning once a day when the certificate is close to expiry.
+    fn warn_if_expiring(&mut self) {
         let expires = SystemTime::UNIX_EPOCH + Duration::from_millis(self.state.expires_ms());
-        let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
+        let remaining = expires.duration_since(SystemTime::now()).unwrap_or_default();
         let days = days_left(expires);
-        if left < REMIND_IN_LAST && self.reminded_of_days != Some(days) {
-            self.reminded_of_days = Some(days);
+        if remaining < EXPIRY_WARNING_PERIOD && self.last_warning_days != Some(days) {
+            self.last_warning_days = Some(days);
             let node = self.node;
-            tracing::warn!(days, "certificate expires soon: atoll cluster renew DIR {node}");
+            tracing::warn!(days, "certificate expires soon; run: atoll cluster renew DIR {node}");
         }
     }
 }
 
-/// Whole days from now on; 0 if it is over.
+/// Returns the number of full days until `expires`; 0 if it has passed.
 fn days_left(expires: SystemTime) -> u64 {
     expires.duration_since(SystemTime::now()).unwrap_or_default().as_secs() / 86_400
 }

@@ -1,22 +1,22 @@
-//! A seeded random number generator: the same seed, the same draws. For simulated networks and whoever drives them.
+//! A seeded, deterministic random number generator for simulated networks and their drivers.
 
 /// Splitmix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014).
 #[derive(Clone, Debug)]
 pub struct SeededRng(u64);
 
 impl SeededRng {
-    /// A source of its own.
-    pub fn of_seed(seed: u64) -> Self {
+    /// Creates a generator from a seed.
+    pub fn from_seed(seed: u64) -> Self {
         SeededRng(seed)
     }
 
-    /// A source that goes its own way from here on: what one side draws does not change what the other will.
+    /// Returns an independent generator. Using either one does not affect the other.
     pub fn split(&mut self) -> SeededRng {
-        SeededRng(self.draw())
+        SeededRng(self.next_u64())
     }
 
-    /// Any number.
-    pub fn draw(&mut self) -> u64 {
+    /// Returns the next random number.
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -24,23 +24,23 @@ impl SeededRng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number from 0 up to, and not including, `end`, which is not 0.
+    /// Returns a number in `0..end`. `end` must not be 0.
     pub fn below(&mut self, end: u64) -> u64 {
-        self.draw() % end
+        self.next_u64() % end
     }
 
-    /// A number from `from` to `to`, both included.
+    /// Returns a number in `from..=to`.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
         from + self.below(to - from + 1)
     }
 
-    /// Whether something happens that happens `in_1000` times in 1000.
-    pub fn happens(&mut self, in_1000: u64) -> bool {
-        self.below(1000) < in_1000
+    /// Returns true with a probability of `per_mille` in 1000.
+    pub fn happens(&mut self, per_mille: u64) -> bool {
+        self.below(1000) < per_mille
     }
 
-    /// One of these. There has to be one.
-    pub fn of<T: Clone>(&mut self, choices: &[T]) -> T {
+    /// Returns a random element. `choices` must not be empty.
+    pub fn choose<T: Clone>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len() as u64) as usize].clone()
     }
 }

@@ -1,10 +1,13 @@
-//! The accepting side: from a stranger's first packet to answered requests.
+//! Inbound connections, from the first packet to the replies.
 //!
-//! A connection has passed mutual TLS before we see it. It gets a seat ([`admission`](crate::admission)), must greet us
-//! soon, and is closed when its certificate ends. Each lane begins with a hello; each request names the role it is sent
-//! in, which must be in the certificate and allowed to send that kind. A lane may have so many requests in work, and a
-//! certificate so many bytes; past that we stop reading, and QUIC's flow control holds the sender back. The other lanes
-//! go on: a peer whose requests pile up still gets its pings answered.
+//! After mutual TLS, a connection needs a permit ([`admission`](crate::admission)) and must send a
+//! hello promptly. It is closed when its certificate expires. Each channel starts with a hello.
+//! Each request names a role, which must be in the certificate and allowed to send that kind of
+//! request.
+//!
+//! In-flight requests are limited by count per channel and by bytes per certificate. At the limit,
+//! the server stops reading, and QUIC flow control blocks the sender. Other channels continue, so a
+//! peer with a request backlog still gets replies to its pings.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -13,9 +16,9 @@ use std::{
 
 use atoll_ring::NodeId;
 use atoll_wire::{
-    Access, Effect, ErrorCode, Failure, Frame, FrameError, Kind, Lane, PROTOCOL, Reply, Request,
-    Welcome,
-    frame::{Encoded, Head, encode_reply},
+    AccessControl, Channel, ErrorCode, Failure, Frame, FrameError, HelloReply, MessageKind,
+    PROTOCOL, Reply, Request, WriteEffect,
+    frame::{EncodedFrame, FramePrefix, encode_reply},
     limits::TIMEOUT_MS_MAX,
 };
 use parking_lot::Mutex;
@@ -26,218 +29,231 @@ use tokio::{
 };
 
 use crate::{
-    Answer, Caller, Handler, Holder,
+    Caller, CertificateHolder, Handler, HandlerReply,
     admission::{
-        CONNECTIONS_MAX, Guests, HANDSHAKES_MAX, Handshakes, ReplyRoom, RequestRoom, Seat,
+        CONNECTIONS_MAX, ConnectionLimiter, ConnectionPermit, HANDSHAKES_MAX, Handshakes,
+        ReplyPermit, RequestPermit,
     },
+    channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
     identity,
-    lane::{self, QUEUE_FRAMES_MAX, ReadError, Reader},
-    link::{EXPIRED, REVOKED, send_alone},
-    tls::DIAL_LIMIT,
+    link::{EXPIRED, REVOKED, send_on_new_stream},
+    tls::DIAL_TIMEOUT,
     validity::Validity,
 };
 
-/// Requests in work at the same time that came on lanes of the same class on one connection.
-pub const IN_WORK_MAX: usize = 1024;
+/// Maximum number of in-flight requests per channel class on one connection.
+pub const IN_FLIGHT_MAX: usize = 1024;
 
-/// Requests of one connection that came on a stream of their own and are being read or in work. Few, because each may
-/// hold as many bytes as its kind may have.
-pub const LONG_IN_WORK_MAX: usize = 64;
+/// Maximum number of requests on dedicated streams that one connection may have in transfer or in
+/// flight. It is low because each may be as large as its kind allows.
+pub const LARGE_IN_FLIGHT_MAX: usize = 64;
 
-/// How long a stranger may take for the handshake, and then a guest for its first hello. Whoever dials gives up then.
-pub const GREETING_LIMIT: Duration = DIAL_LIMIT;
+/// The timeout for the handshake, and again for the first hello. The dialing side gives up after
+/// the same time.
+pub const HELLO_TIMEOUT: Duration = DIAL_TIMEOUT;
 
-/// How long a request on a stream of its own may take to arrive. No request may ask for more time, so nobody waits for
-/// its answer any longer.
-pub const ARRIVAL_LIMIT: Duration = Duration::from_millis(TIMEOUT_MS_MAX as u64);
+/// The timeout for receiving a request on a dedicated stream. It equals the maximum request
+/// timeout, after which no caller is waiting.
+pub const RECEIVE_TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS_MAX as u64);
 
-/// Accepts until the endpoint is closed.
+/// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept(endpoint: quinn::Endpoint, handler: Arc<dyn Handler>) {
-    let door = Arc::new(Door { handler, guests: Guests::new(), handshakes: Mutex::default() });
+    let listener = Arc::new(Listener {
+        handler,
+        limiter: ConnectionLimiter::new(),
+        handshakes: Mutex::default(),
+    });
     while let Some(incoming) = endpoint.accept().await {
         if endpoint.open_connections() >= OPEN_CONNECTIONS_MAX {
             incoming.ignore();
-        } else if door.handshakes.lock().want_proof() && !incoming.remote_address_validated() {
-            let _ = incoming.retry(); // errs only where the address is proven
+        } else if listener.handshakes.lock().needs_address_validation()
+            && !incoming.remote_address_validated()
+        {
+            let _ = incoming.retry(); // Fails only if the address is already validated.
         } else {
-            door.open(incoming);
+            listener.start_handshake(incoming);
         }
     }
 }
 
-/// Connections that QUIC may know: those with a seat, the handshakes, and as many that have ended and wait for the last
-/// packets. A stranger's packet beyond that is not answered; who is honest sends it again.
+/// Maximum number of connections in the QUIC endpoint: admitted ones, pending handshakes, and as
+/// many again that are draining. Further connection attempts are ignored, and legitimate clients
+/// retransmit.
 const OPEN_CONNECTIONS_MAX: usize = CONNECTIONS_MAX + 2 * HANDSHAKES_MAX;
 
-/// Where strangers become guests.
-struct Door {
+/// Accepts QUIC connections, completes the TLS handshake and enforces connection limits.
+struct Listener {
     handler: Arc<dyn Handler>,
-    guests: Arc<Guests>,
+    limiter: Arc<ConnectionLimiter>,
     handshakes: Mutex<Handshakes>,
 }
 
-impl Door {
-    fn open(self: &Arc<Self>, incoming: quinn::Incoming) {
-        let mut handshakes = self.handshakes.lock(); // held until the task is entered
-        let number = handshakes.number(incoming.remote_address().ip());
-        let door = self.clone();
+impl Listener {
+    fn start_handshake(self: &Arc<Self>, incoming: quinn::Incoming) {
+        let mut handshakes = self.handshakes.lock(); // Hold the lock until the task is registered.
+        let number = handshakes.next_id(incoming.remote_address().ip());
+        let listener = self.clone();
         let task = tokio::spawn(async move {
-            let handshake = tokio::time::timeout(GREETING_LIMIT, incoming.into_future()).await;
-            door.handshakes.lock().leave(number);
+            let handshake = tokio::time::timeout(HELLO_TIMEOUT, incoming.into_future()).await;
+            listener.handshakes.lock().remove(number);
             match handshake {
-                Ok(Ok(connection)) => door.greet(connection).await,
-                Ok(Err(error)) => tracing::debug!(%error, "a handshake failed"),
-                Err(_) => tracing::debug!("a handshake was not finished"),
+                Ok(Ok(connection)) => listener.admit(connection).await,
+                Ok(Err(error)) => tracing::debug!(%error, "handshake failed"),
+                Err(_) => tracing::debug!("handshake timed out"),
             }
         });
-        handshakes.enter(number, task.abort_handle());
+        handshakes.insert(number, task.abort_handle());
     }
 
-    async fn greet(&self, connection: quinn::Connection) {
+    async fn admit(&self, connection: quinn::Connection) {
         let Some(certificate) = certificate_of(&connection) else {
             connection.close(2u32.into(), b"no certificate");
             return;
         };
-        let (Some(validity), Some(holder)) = (Validity::of(&certificate), Holder::of(&certificate))
-        else {
+        let (Some(validity), Some(holder)) = (
+            Validity::from_certificate(&certificate),
+            CertificateHolder::from_certificate(&certificate),
+        ) else {
             connection.close(2u32.into(), b"the certificate does not name a valid user or node");
             return;
         };
         let access = self.handler.access();
         if holder.is_revoked(&access.borrow()) {
-            self.handler.turned_away(&holder, connection.remote_address(), "certificate revoked");
+            self.handler.on_rejected(&holder, connection.remote_address(), "certificate revoked");
             connection.close(REVOKED.into(), b"certificate revoked");
             return;
         }
-        self.handler.connected(&holder);
-        let seat = match self.guests.seat(holder.id, holder.roles) {
-            Ok(seat) => seat,
-            Err(full) => {
-                tracing::debug!(%full, peer = %connection.remote_address(), "turned away");
-                connection.close(5u32.into(), full.to_string().as_bytes());
+        self.handler.on_connected(&holder);
+        let connection_permit = match self.limiter.admit(holder.id, holder.roles) {
+            Ok(connection_permit) => connection_permit,
+            Err(limit_error) => {
+                tracing::debug!(%limit_error, peer = %connection.remote_address(), "connection rejected");
+                connection.close(5u32.into(), limit_error.to_string().as_bytes());
                 return;
             }
         };
-        connection.set_receive_window(seat.class().receive_window_bytes().into());
-        connection.set_send_window(seat.class().send_window_bytes());
-        let guest = Arc::new(Guest {
+        connection.set_receive_window(connection_permit.class().receive_window_bytes().into());
+        connection.set_send_window(connection_permit.class().send_window_bytes());
+        let inbound = Arc::new(InboundConnection {
             connection,
             handler: self.handler.clone(),
             certificate,
             holder: Arc::new(holder),
-            seat,
+            connection_permit,
             node: OnceLock::new(),
-            greeted: Semaphore::new(0),
-            in_work: Lane::ALL.map(|_| Arc::new(Semaphore::new(IN_WORK_MAX))),
+            hello_received: Semaphore::new(0),
+            in_flight: Channel::ALL.map(|_| Arc::new(Semaphore::new(IN_FLIGHT_MAX))),
         });
-        guest.stay(validity, access).await;
+        inbound.run(validity, access).await;
     }
 }
 
-/// A connection somebody opened to us.
-struct Guest {
+/// An admitted inbound connection.
+struct InboundConnection {
     connection: quinn::Connection,
     handler: Arc<dyn Handler>,
     certificate: CertificateDer<'static>,
-    holder: Arc<Holder>,
-    seat: Seat,
+    holder: Arc<CertificateHolder>,
+    connection_permit: ConnectionPermit,
     node: OnceLock<NodeId>,
-    /// Closed with the first good hello.
-    greeted: Semaphore,
-    in_work: [Arc<Semaphore>; 3],
+    /// Closed when the first valid hello arrives.
+    hello_received: Semaphore,
+    in_flight: [Arc<Semaphore>; 3],
 }
 
-/// What a frame of a reply holds until QUIC has taken it.
-struct Held {
+/// The permits that a reply holds until QUIC has accepted it.
+struct ReplyGuard {
     _permit: Option<OwnedSemaphorePermit>,
-    _room: ReplyRoom,
+    _memory: ReplyPermit,
 }
 
-impl Guest {
-    /// Serves the connection to its end, or to that of its certificate.
-    async fn stay(self: Arc<Self>, validity: Validity, access: watch::Receiver<Arc<Access>>) {
-        let mut beside = JoinSet::new();
-        beside.spawn(self.clone().long_requests());
+impl InboundConnection {
+    /// Serves the connection until it closes or its certificate expires.
+    async fn run(self: Arc<Self>, validity: Validity, access: watch::Receiver<Arc<AccessControl>>) {
+        let mut tasks = JoinSet::new();
+        tasks.spawn(self.clone().serve_large_requests());
         let expiring = self.connection.clone();
-        beside.spawn(async move {
-            Validity::over(validity.until).await;
+        tasks.spawn(async move {
+            Validity::wait_for_expiry(validity.until).await;
             expiring.close(EXPIRED.into(), b"certificate expired");
         });
-        beside.spawn(self.clone().end_when_revoked(access));
+        tasks.spawn(self.clone().close_when_revoked(access));
         let silent = self.clone();
-        beside.spawn(async move {
-            if tokio::time::timeout(GREETING_LIMIT, silent.has_greeted()).await.is_err() {
+        tasks.spawn(async move {
+            if tokio::time::timeout(HELLO_TIMEOUT, silent.wait_for_hello()).await.is_err() {
                 silent.connection.close(6u32.into(), b"no hello");
             }
         });
         while let Ok((send, receive)) = self.connection.accept_bi().await {
-            tokio::spawn(self.clone().lane(send, Reader::of_lane(receive)));
+            tokio::spawn(self.clone().serve_channel(send, FrameReader::for_channel(receive)));
         }
     }
 
-    async fn end_when_revoked(self: Arc<Self>, mut access: watch::Receiver<Arc<Access>>) {
-        let is_revoked = |access: &Arc<Access>| self.holder.is_revoked(access);
+    async fn close_when_revoked(self: Arc<Self>, mut access: watch::Receiver<Arc<AccessControl>>) {
+        let is_revoked = |access: &Arc<AccessControl>| self.holder.is_revoked(access);
         if access.wait_for(is_revoked).await.is_err() {
-            return; // nobody says any more who is
+            return; // The access control state is no longer published.
         }
-        let why = "certificate revoked";
-        self.handler.turned_away(&self.holder, self.connection.remote_address(), why);
-        self.connection.close(REVOKED.into(), why.as_bytes());
+        let reason = "certificate revoked";
+        self.handler.on_rejected(&self.holder, self.connection.remote_address(), reason);
+        self.connection.close(REVOKED.into(), reason.as_bytes());
     }
 
-    async fn has_greeted(&self) {
-        let _ = self.greeted.acquire().await; // errs when it is closed
+    async fn wait_for_hello(&self) {
+        let _ = self.hello_received.acquire().await; // Returns an error once the semaphore is closed.
     }
 
-    /// Serves one lane to its end.
-    async fn lane(self: Arc<Self>, send: quinn::SendStream, mut reader: Reader) {
+    /// Serves one channel until it ends.
+    async fn serve_channel(self: Arc<Self>, send: quinn::SendStream, mut reader: FrameReader) {
         let (queue, frames) = mpsc::channel(QUEUE_FRAMES_MAX);
         tokio::spawn(async move {
-            let _ = lane::write(send, frames).await;
+            let _ = channel::write(send, frames).await;
         });
-        let mut greeted = None;
+        let mut channel_class = None;
         loop {
-            if greeted != Some(Lane::Control) {
-                self.seat.replies_taken().await;
+            if channel_class != Some(Channel::Control) {
+                self.connection_permit.wait_for_reply_capacity().await;
             }
             let frame = match reader.next().await {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return,
-                Err(ReadError::Frame(error)) => return self.expel(error),
-                Err(ReadError::Stream(_) | ReadError::CutShort) => return,
+                Err(FrameReadError::Frame(error)) => return self.close_malformed(error),
+                Err(FrameReadError::Stream(_) | FrameReadError::Truncated) => return,
             };
-            let permit = match greeted {
-                Some(lane) => {
-                    let permit = self.in_work[lane as usize].clone().acquire_owned();
+            let permit = match channel_class {
+                Some(channel) => {
+                    let permit = self.in_flight[channel as usize].clone().acquire_owned();
                     Some(permit.await.expect("never closed"))
                 }
-                None => None, // refused, or a hello: nothing that takes time
+                None => None, // Before the hello, requests are answered immediately.
             };
-            let room = self.seat.request_room(frame.length()).await;
+            let memory = self.connection_permit.reserve_request(frame.length()).await;
             let (kind, id) = (frame.kind, frame.id);
-            match self.answer(&frame, &mut greeted) {
-                Answer::Now(reply) => {
-                    let (reply, reply_room) = self.encode(kind, id, reply);
-                    let held = Held { _permit: permit, _room: reply_room };
-                    drop((frame, room));
-                    if lane::is_long(&reply) {
-                        // not here: who comes next on this lane must not wait for so many bytes
-                        tokio::spawn(self.clone().reply_alone(reply, held));
+            match self.dispatch(&frame, &mut channel_class) {
+                HandlerReply::Ready(reply) => {
+                    let (reply, reply_memory) = self.encode(kind, id, reply);
+                    let guard = ReplyGuard { _permit: permit, _memory: reply_memory };
+                    drop((frame, memory));
+                    if channel::is_large(&reply) {
+                        // Use a separate task, so that later requests on this channel do not wait
+                        // for the transfer.
+                        tokio::spawn(self.clone().reply_on_new_stream(reply, guard));
                     } else {
-                        let _ = queue.send((reply, held)).await; // the lane may have ended; then nobody waits
+                        // If the channel has closed, no caller is waiting.
+                        let _ = queue.send((reply, guard)).await;
                     }
                 }
-                Answer::Later(reply) => {
-                    let (guest, queue) = (self.clone(), queue.clone());
+                HandlerReply::Deferred(reply) => {
+                    let (inbound, queue) = (self.clone(), queue.clone());
                     tokio::spawn(async move {
                         let reply = reply.await;
-                        let (reply, reply_room) = guest.encode(kind, id, reply);
-                        let held = Held { _permit: permit, _room: reply_room };
-                        drop((frame, room));
-                        if lane::is_long(&reply) {
-                            guest.reply_alone(reply, held).await;
+                        let (reply, reply_memory) = inbound.encode(kind, id, reply);
+                        let guard = ReplyGuard { _permit: permit, _memory: reply_memory };
+                        drop((frame, memory));
+                        if channel::is_large(&reply) {
+                            inbound.reply_on_new_stream(reply, guard).await;
                         } else {
-                            let _ = queue.send((reply, held)).await;
+                            let _ = queue.send((reply, guard)).await;
                         }
                     });
                 }
@@ -245,109 +261,122 @@ impl Guest {
         }
     }
 
-    async fn reply_alone(self: Arc<Self>, reply: Encoded, held: Held) {
-        let _ = send_alone(&self.connection, reply).await;
-        drop(held);
+    async fn reply_on_new_stream(self: Arc<Self>, reply: EncodedFrame, guard: ReplyGuard) {
+        let _ = send_on_new_stream(&self.connection, reply).await;
+        drop(guard);
     }
 
-    /// Requests too long for a lane. Their replies are short, but there is no lane to send them on.
+    /// Serves requests that are too large for a channel. Their replies are small but also use
+    /// dedicated streams, because the requests belong to no channel.
     ///
-    /// The permit is taken before the stream is read: a stream that has been read makes room for the next, so requests
-    /// that wait for their turn with their bytes in memory would have no bound.
-    async fn long_requests(self: Arc<Self>) {
-        self.has_greeted().await;
-        let in_work = Arc::new(Semaphore::new(LONG_IN_WORK_MAX));
+    /// The permit is acquired before the stream is read. Reading a stream lets the peer open
+    /// another, so requests that waited in memory for a permit would be unbounded.
+    async fn serve_large_requests(self: Arc<Self>) {
+        self.wait_for_hello().await;
+        let in_flight = Arc::new(Semaphore::new(LARGE_IN_FLIGHT_MAX));
         loop {
-            let permit = in_work.clone().acquire_owned().await.expect("never closed");
+            let permit = in_flight.clone().acquire_owned().await.expect("never closed");
             let Ok(stream) = self.connection.accept_uni().await else { return };
-            let guest = self.clone();
+            let inbound = self.clone();
             tokio::spawn(async move {
-                guest.long_request(Reader::of_one(stream)).await;
+                inbound.serve_large_request(FrameReader::for_single_frame(stream)).await;
                 drop(permit);
             });
         }
     }
 
-    async fn long_request(&self, mut reader: Reader) {
-        let (head, arrived) =
-            match tokio::time::timeout(ARRIVAL_LIMIT, self.arrival(&mut reader)).await {
-                Ok(Ok(Some(arrived))) => arrived,
-                Ok(Err(ReadError::Frame(error))) => return self.expel(error),
-                // a caller that has given up leaves its stream unfinished
-                Ok(Ok(None) | Err(ReadError::Stream(_) | ReadError::CutShort)) => return,
-                Err(_) => return tracing::debug!("a request did not arrive"),
+    async fn serve_large_request(&self, mut reader: FrameReader) {
+        let (head, received) =
+            match tokio::time::timeout(RECEIVE_TIMEOUT, self.receive_large_request(&mut reader))
+                .await
+            {
+                Ok(Ok(Some(received))) => received,
+                Ok(Err(FrameReadError::Frame(error))) => return self.close_malformed(error),
+                // A cancelled caller leaves its stream incomplete.
+                Ok(Ok(None) | Err(FrameReadError::Stream(_) | FrameReadError::Truncated)) => return,
+                Err(_) => return tracing::debug!("timed out receiving a request"),
             };
-        let reply = match &arrived {
-            Arrived::Refused(refusal) => Reply::Failed(refusal.clone()),
-            Arrived::Frame { frame, .. } => match self.answer(frame, &mut Some(Lane::Bulk)) {
-                Answer::Now(reply) => reply,
-                Answer::Later(reply) => reply.await,
-            },
+        let reply = match &received {
+            LargeRequest::Refused(refusal) => Reply::Failed(refusal.clone()),
+            LargeRequest::Frame { frame, .. } => {
+                match self.dispatch(frame, &mut Some(Channel::Bulk)) {
+                    HandlerReply::Ready(reply) => reply,
+                    HandlerReply::Deferred(reply) => reply.await,
+                }
+            }
         };
-        let (reply, room) = self.encode(head.kind, head.id, reply);
-        let _ = send_alone(&self.connection, reply).await;
-        drop((arrived, room));
+        let (reply, memory) = self.encode(head.kind, head.id, reply);
+        let _ = send_on_new_stream(&self.connection, reply).await;
+        drop((received, memory));
     }
 
-    /// Reads a long request, unless its head says already that nobody with this certificate may send it: then not a byte
-    /// of it is kept, however many it announces.
-    async fn arrival(&self, reader: &mut Reader) -> Result<Option<(Head, Arrived)>, ReadError> {
+    /// Reads a large request. If its prefix shows that the certificate may not send this kind, the
+    /// body is discarded without buffering.
+    async fn receive_large_request(
+        &self,
+        reader: &mut FrameReader,
+    ) -> Result<Option<(FramePrefix, LargeRequest)>, FrameReadError> {
         let Some(head) = reader.head().await? else { return Ok(None) };
         if head.reply {
             return Err(FrameError::Direction.into());
         }
         if !self.holder.roles.may_send(head.kind) {
             reader.discard().await;
-            let detail = format!("the certificate may not send {:?}", head.kind);
+            let detail =
+                format!("the certificate is not permitted to send {:?} requests", head.kind);
             let refusal = Failure::refused(ErrorCode::NotPermitted, detail);
-            return Ok(Some((head, Arrived::Refused(Box::new(refusal)))));
+            return Ok(Some((head, LargeRequest::Refused(Box::new(refusal)))));
         }
-        let room = self.seat.request_room(head.length).await;
+        let memory = self.connection_permit.reserve_request(head.length).await;
         let frame = reader.next().await?;
-        Ok(frame.map(|frame| (head, Arrived::Frame { frame, _room: room })))
+        Ok(frame.map(|frame| (head, LargeRequest::Frame { frame, _memory: memory })))
     }
 
-    /// Ends a connection on which nothing can be believed any more.
-    fn expel(&self, error: FrameError) {
-        tracing::warn!(%error, peer = %self.connection.remote_address(), "hostile or broken peer");
+    /// Closes a connection after a framing error, from which the stream cannot recover.
+    fn close_malformed(&self, error: FrameError) {
+        tracing::warn!(%error, peer = %self.connection.remote_address(), "closing the connection: the peer sent a malformed frame");
         self.connection.close(3u32.into(), b"malformed frame");
     }
 
-    /// `greeted`: which lane this is, once it has been greeted.
-    fn answer(&self, frame: &Frame, greeted: &mut Option<Lane>) -> Answer {
+    /// Authorizes and dispatches a request. `channel_class` is set once the channel's hello has
+    /// been accepted.
+    fn dispatch(&self, frame: &Frame, channel_class: &mut Option<Channel>) -> HandlerReply {
         let (envelope, request) = match frame.request() {
             Ok(both) => both,
             Err(error) => return refuse(ErrorCode::Malformed, error.to_string()),
         };
         let role = envelope.role;
         if !self.holder.roles.contains(role) {
-            let why = format!("the certificate is not for {role}");
-            self.handler.turned_away(&self.holder, self.connection.remote_address(), &why);
-            return refuse(ErrorCode::NotPermitted, why);
+            let reason = format!("the certificate does not have the role {role}");
+            self.handler.on_rejected(&self.holder, self.connection.remote_address(), &reason);
+            return refuse(ErrorCode::NotPermitted, reason);
         }
-        let why = match () {
+        let reason = match () {
             () if !role.may_send(frame.kind) => {
-                Some(format!("a {role} may not send {:?}", frame.kind))
+                Some(format!("the role {role} may not send {:?} requests", frame.kind))
             }
-            () if !role.may_ask(&request) => {
-                Some(format!("a {role} may not ask for this: see `atoll bucket --help`"))
+            () if !role.may_send_request(&request) => {
+                Some(format!("the role {role} may not make this change; see `atoll bucket --help`"))
             }
             () => None,
         };
-        if let Some(why) = why {
-            self.handler.turned_away(&self.holder, self.connection.remote_address(), &why);
-            return refuse(ErrorCode::NotPermitted, why);
+        if let Some(reason) = reason {
+            self.handler.on_rejected(&self.holder, self.connection.remote_address(), &reason);
+            return refuse(ErrorCode::NotPermitted, reason);
         }
         if let Request::Hello(hello) = request {
             let answer = self.hello(&hello, role);
-            if matches!(answer, Answer::Now(Reply::Welcome(_))) {
-                self.greeted.close();
-                greeted.get_or_insert(hello.lane);
+            if matches!(answer, HandlerReply::Ready(Reply::Welcome(_))) {
+                self.hello_received.close();
+                channel_class.get_or_insert(hello.channel);
             }
             return answer;
         }
-        if greeted.is_none() {
-            return refuse(ErrorCode::NotPermitted, "a lane begins with a hello".into());
+        if channel_class.is_none() {
+            return refuse(
+                ErrorCode::NotPermitted,
+                "the first message on a channel must be a hello".into(),
+            );
         }
         let address = Some(self.connection.remote_address());
         let (holder, node) = (self.holder.clone(), self.node.get().copied());
@@ -355,105 +384,108 @@ impl Guest {
         self.handler.clone().handle(caller, envelope, request)
     }
 
-    fn hello(&self, hello: &atoll_wire::Hello, role: atoll_wire::Role) -> Answer {
-        let ours = self.handler.cluster();
-        if hello.cluster.is_some_and(|theirs| theirs != ours.0) {
-            return refuse(ErrorCode::OtherCluster, format!("this is cluster {ours}"));
+    fn hello(&self, hello: &atoll_wire::Hello, role: atoll_wire::Role) -> HandlerReply {
+        let local_cluster = self.handler.cluster();
+        if hello.cluster.is_some_and(|peer_cluster| peer_cluster != local_cluster.0) {
+            return refuse(
+                ErrorCode::OtherCluster,
+                format!("this node belongs to cluster {local_cluster}"),
+            );
         }
         if let Some(node) = hello.node.map(NodeId) {
-            if !identity::names(&self.certificate, node) {
-                return refuse(ErrorCode::NotPermitted, format!("the certificate is not {node}'s"));
+            if !identity::is_for_node(&self.certificate, node) {
+                return refuse(
+                    ErrorCode::NotPermitted,
+                    format!("the certificate is not valid for {node}"),
+                );
             }
-            let _ = self.node.set(node); // the other lanes say the same
+            let _ = self.node.set(node); // The other channels report the same node.
         }
-        Answer::Now(Reply::Welcome(Welcome {
+        HandlerReply::Ready(Reply::Welcome(HelloReply {
             node: self.handler.node().0,
-            cluster: ours.0,
+            cluster: local_cluster.0,
             role,
-            speaks: PROTOCOL,
+            protocol: PROTOCOL,
         }))
     }
 
-    /// The bytes of a reply, and the room they take. Where there is none left, those who asked have not listened: what
-    /// they asked for is not kept for them.
-    fn encode(&self, kind: Kind, id: u64, reply: Reply) -> (Encoded, ReplyRoom) {
+    /// Encodes a reply and reserves memory for it. If the budget is exhausted because the peer is
+    /// not reading its replies, returns an overload failure instead.
+    fn encode(&self, kind: MessageKind, id: u64, reply: Reply) -> (EncodedFrame, ReplyPermit) {
         let epoch = self.handler.epoch();
         let reply = encode_reply(kind, id, epoch, &reply).unwrap_or_else(|error| {
-            // what was asked may have been done; only its answer cannot be said
+            // The request may have been executed even though its reply cannot be encoded.
             let failure = Failure {
-                effect: Effect::Unknown,
-                ..Failure::refused(
-                    ErrorCode::Internal,
-                    format!("the reply cannot be sent: {error}"),
-                )
+                effect: WriteEffect::Unknown,
+                ..Failure::refused(ErrorCode::Internal, format!("cannot encode the reply: {error}"))
             };
             encode_reply(kind, id, epoch, &Reply::Failed(Box::new(failure)))
-                .expect("a failure is far below every cap")
+                .expect("a failure is within all size limits")
         });
-        if let Some(room) = self.seat.reply_room(lane::size(&reply)) {
-            return (reply, room);
+        if let Some(memory) = self.connection_permit.try_reserve_reply(channel::size(&reply)) {
+            return (reply, memory);
         }
         let effect = match kind {
-            Kind::Hello
-            | Kind::Ping
-            | Kind::View
-            | Kind::Status
-            | Kind::RepairStatus
-            | Kind::RepairRun
-            | Kind::Dump
-            | Kind::Backup
-            | Kind::Get
-            | Kind::Fetch
-            | Kind::Recall
-            | Kind::CompareRoots
-            | Kind::Compare
-            | Kind::Entries
-            | Kind::Moves
-            | Kind::Buckets
-            | Kind::Copy
-            | Kind::Covered
-            | Kind::Remains
-            | Kind::List
-            | Kind::Explain
-            | Kind::Legs
-            | Kind::Scan => Effect::NotApplied,
-            Kind::Write
-            | Kind::StrongWrite
-            | Kind::Transact
-            | Kind::Many
-            | Kind::Replicate
-            | Kind::Batch
-            | Kind::Collect
-            | Kind::BucketChange
-            | Kind::Faults
-            | Kind::Propose
-            | Kind::Raft => Effect::Unknown,
+            MessageKind::Hello
+            | MessageKind::Ping
+            | MessageKind::View
+            | MessageKind::Status
+            | MessageKind::RepairStatus
+            | MessageKind::RepairRun
+            | MessageKind::Dump
+            | MessageKind::Backup
+            | MessageKind::Get
+            | MessageKind::Fetch
+            | MessageKind::Recall
+            | MessageKind::CompareRoots
+            | MessageKind::Compare
+            | MessageKind::Entries
+            | MessageKind::Moves
+            | MessageKind::Buckets
+            | MessageKind::Copy
+            | MessageKind::Covered
+            | MessageKind::Residual
+            | MessageKind::List
+            | MessageKind::Explain
+            | MessageKind::HopLatencies
+            | MessageKind::Scan => WriteEffect::NotApplied,
+            MessageKind::Write
+            | MessageKind::StrongWrite
+            | MessageKind::Transact
+            | MessageKind::Many
+            | MessageKind::Replicate
+            | MessageKind::Batch
+            | MessageKind::Collect
+            | MessageKind::BucketChange
+            | MessageKind::Faults
+            | MessageKind::Propose
+            | MessageKind::Raft => WriteEffect::Unknown,
         };
-        let detail = "too many replies wait to be taken; read them, or ask for less at a time";
+        let detail = "too many unread replies; read them, or send fewer requests at a time";
         let failure = Failure {
             effect,
             retry_after_ms: RETRY_AFTER_MS,
             ..Failure::refused(ErrorCode::Overloaded, detail)
         };
         let reply = encode_reply(kind, id, epoch, &Reply::Failed(Box::new(failure)))
-            .expect("a failure is far below every cap");
-        (reply, ReplyRoom::none())
+            .expect("a failure is within all size limits");
+        (reply, ReplyPermit::none())
     }
 }
 
-/// What has come of a request on a stream of its own.
-enum Arrived {
-    /// All of it, and the room it takes.
-    Frame { frame: Frame, _room: Option<RequestRoom> },
-    /// Its head was enough.
+/// The result of receiving a request on a dedicated stream.
+enum LargeRequest {
+    /// The complete frame and its memory reservation.
+    Frame { frame: Frame, _memory: Option<RequestPermit> },
+    /// The request was rejected based on its prefix.
     Refused(Box<Failure>),
 }
 
-/// Enough for a reader that reads to take what waits for it.
+/// Enough time for an active reader to drain its pending replies.
 const RETRY_AFTER_MS: u32 = 100;
 
-fn refuse(code: ErrorCode, detail: String) -> Answer {
-    Answer::Now(Reply::Failed(Box::new(Failure::refused(code, detail))))
+fn refuse(code: ErrorCode, detail: String) -> HandlerReply {
+    HandlerReply::Ready(Reply::Failed(Box::new(Failure::refused(code, detail))))
 }
 
 pub(crate) fn certificate_of(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {

@@ -1,15 +1,16 @@
-//! The QUIC endpoint, and every setting that differs from quinn's and rustls' defaults with the reason why.
+//! The QUIC endpoint, and the rationale for each setting that differs from the quinn and rustls
+//! defaults.
 //!
-//! | setting | value | else |
+//! | setting | value | effect of the default |
 //! |---|---|---|
 //! | reset key and connection-id key | derived from our private key | a restarted peer is noticed after 10 to 30 s |
-//! | keep-alive, idle limit | 1 s, 5 s | a vanished peer is noticed after 30 s |
-//! | resumption, tickets, 0-RTT | off on both sides | expired certificates get in |
+//! | keep-alive, idle timeout | 1 s, 5 s | a vanished peer is noticed after 30 s |
+//! | resumption, tickets, 0-RTT | off on both sides | expired certificates are accepted |
 //! | socket buffers | 4 MiB | packets are lost at 256 requests in flight |
 //! | initial round trip | 20 ms | a lost first packet costs a second |
-//! | datagrams | off | nobody uses them |
+//! | datagrams | off | enabled but unused |
 //!
-//! The certificate is not a setting of the endpoint: [`Quic::renew`] puts another in its place while it runs.
+//! The certificate can be replaced at run time with [`Quic::renew`].
 
 use std::{
     net::SocketAddr,
@@ -26,95 +27,96 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::{
     Handler, Identity, IdentityError, Link, LinkFaults,
-    admission::Class,
+    admission::PeerClass,
     faulty_socket::FaultySocket,
     identity::{node_name, role_name},
     link::REVOKED,
     serve,
 };
 
-/// A QUIC endpoint with an identity: dials, and accepts if a handler is given.
+/// A QUIC endpoint with an identity. It dials peers and, given a handler, accepts connections.
 #[derive(Clone)]
 pub struct Quic {
     endpoint: quinn::Endpoint,
     listens: bool,
-    /// Only in a node that may be broken on purpose.
+    /// Set only if fault injection is enabled.
     faults: Option<Arc<LinkFaults>>,
     authority: CertificateDer<'static>,
-    dials_as: Arc<RwLock<DialsAs>>,
+    client_identity: Arc<RwLock<ClientIdentity>>,
 }
 
-/// What the next dial shows, and when that expires.
-struct DialsAs {
+/// The TLS configuration for outbound connections, and the expiry time of its certificate.
+struct ClientIdentity {
     config: quinn::ClientConfig,
     expires: SystemTime,
 }
 
-/// Whom we expect at an address.
+/// The peer that is expected at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expect {
-    /// Any node of the cluster: a seed.
+pub enum ExpectedPeer {
+    /// Any node of the cluster, as when dialing a seed.
     AnyNode,
-    /// This node and no other.
+    /// Exactly this node.
     Node(NodeId),
 }
 
-/// Why there is no connection.
+/// The reason why a connection could not be established.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum DialError {
-    /// The address cannot be dialled at all.
+    /// The address is invalid or unusable.
     #[error("cannot dial: {0}")]
     Address(String),
-    /// Nobody answered.
-    #[error("no answer")]
-    Silence,
-    /// Somebody answered, and was not done with us within [`DIAL_LIMIT`], or sent us away because too many were at the door.
-    #[error("it answers, and has too much to do to let us in")]
+    /// The peer did not respond.
+    #[error("no response")]
+    NoResponse,
+    /// The peer responded but did not finish within [`DIAL_TIMEOUT`], or dropped the handshake
+    /// because too many were pending.
+    #[error("the node is too busy to accept the connection")]
     Busy,
-    /// The certificate of the other side is good, and at another time than our clock shows.
-    #[error("its certificate is not valid at the time that this machine's clock shows")]
+    /// The peer's certificate is outside its validity period according to the local clock.
+    #[error("the node's certificate is expired or not yet valid according to this machine's clock")]
     Clock,
-    /// The cluster takes our certificate no longer.
+    /// The local certificate was revoked.
     #[error("the certificate was revoked")]
     Revoked,
     /// The two sides have no protocol version in common.
-    #[error("it runs an incompatible version of Atoll")]
+    #[error("the node runs an incompatible version of Atoll")]
     Version,
     /// The handshake failed.
     #[error("{0}")]
     Handshake(String),
-    /// The connection stood, but the hello was refused.
+    /// The handshake succeeded, but the hello was rejected.
     #[error("refused: {0}")]
     Refused(String),
 }
 
-/// How long a connection may be silent before it counts as dead.
-pub const IDLE_LIMIT: Duration = Duration::from_secs(5);
+/// The time without traffic after which a connection is considered dead.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a dial may take, hello included.
-pub const DIAL_LIMIT: Duration = Duration::from_secs(4);
+/// The timeout for a dial, including the hello exchange.
+pub const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
-/// The largest UDP payload. Each connection finds out how much its path can carry: on loopback and where a network has
-/// jumbo frames it is this, which costs less per byte than the 1,452 of the rest. With 6,400 the buffers to receive them
-/// take 8 MiB more under load.
+/// The maximum UDP payload. Each connection discovers its path MTU. Loopback and jumbo-frame
+/// networks reach this size, which costs less per byte than the usual 1,452. At 6,400, the receive
+/// buffers take 8 MiB more under load.
 ///
-/// Ten of them are handed to the kernel at once and must stay below 64 KiB: with 8,952 nothing arrives any more, without
-/// an error (quinn #1457 and #2199).
+/// Ten datagrams are passed to the kernel at once and must total less than 64 KiB. At 8,952, all
+/// are dropped without an error (quinn #1457 and #2199).
 const DATAGRAM_BYTES_MAX: u16 = 4096;
 const _: () = assert!(10 * (DATAGRAM_BYTES_MAX as usize) < (64 << 10) - 28);
 
 impl Quic {
-    /// Opens a socket. Must be called inside a runtime.
+    /// Binds a listening endpoint. Must be called inside a Tokio runtime.
     ///
     /// # Errors
-    /// The address is taken, or the identity does not fit together.
+    /// Fails if the address is in use or the identity is inconsistent.
     pub fn bind(address: SocketAddr, identity: &Identity) -> Result<Self, std::io::Error> {
         Self::open(address, identity, true, None)
     }
 
-    /// The same for a node whose links may be broken on purpose.
+    /// Binds a listening endpoint with link fault injection.
     ///
     /// # Errors
     /// As [`Quic::bind`].
@@ -140,11 +142,12 @@ impl Quic {
         socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
         socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
         socket.bind(&address.into())?;
-        // the system caps silently and reports double of what it gives
+        // The kernel silently caps the size and reports twice the granted amount.
         if socket.recv_buffer_size()? < SOCKET_BUFFER_BYTES {
             tracing::warn!(
                 bytes = socket.recv_buffer_size()?,
-                "small socket buffer: raise net.core.rmem_max to 4 MiB or bursts lose packets"
+                "the socket buffer is small and may drop packets in bursts; raise \
+                     net.core.rmem_max to 4 MiB"
             );
         }
         let (server, config) = configs(identity).map_err(std::io::Error::other)?;
@@ -159,52 +162,56 @@ impl Quic {
             socket,
             runtime,
         )?;
-        let dials_as = DialsAs { config, expires: identity.expires() };
+        let client_identity = ClientIdentity { config, expires: identity.expires() };
         Ok(Quic {
             endpoint,
             listens,
             faults,
             authority: identity.authority.clone(),
-            dials_as: Arc::new(RwLock::new(dials_as)),
+            client_identity: Arc::new(RwLock::new(client_identity)),
         })
     }
 
-    /// Shows another identity from the next handshake on, in both directions, and in all clones. Connections that stand
-    /// stay as they are, at most until the certificate shown in them expires.
+    /// Uses a new identity for all later inbound and outbound handshakes, in all clones. Existing
+    /// connections continue until their certificate expires.
     ///
-    /// The reset key and the connection ids stay those of the first identity: peers hold promises made with them.
+    /// The reset key and connection ID key remain those of the first identity, because peers hold
+    /// reset tokens derived from them.
     ///
     /// # Errors
-    /// The new identity would not be accepted by others, or is of another authority. Nothing has changed then.
+    /// Fails without changing anything if peers would reject the identity or it has a different
+    /// authority.
     pub fn renew(&self, identity: &Identity) -> Result<(), IdentityError> {
         let files = identity.files();
         if identity.authority != self.authority {
-            let reason = "it is not the authority this process was started with; another one takes a restart";
+            let reason = "it differs from the authority that this process started with; changing the \
+                     authority requires a restart";
             return Err(IdentityError::Unusable {
                 path: files.authority.clone(),
-                what: "authority",
+                expected: "authority",
                 reason: reason.into(),
             });
         }
         identity.check(SystemTime::now())?;
         let (server, config) = configs(identity).map_err(|error| IdentityError::Unusable {
             path: files.certificate.clone(),
-            what: "certificate",
+            expected: "certificate",
             reason: error.to_string(),
         })?;
         if self.listens {
             self.endpoint.set_server_config(Some(server));
         }
-        let dials_as = DialsAs { config, expires: identity.expires() };
-        *self.dials_as.write() = dials_as;
+        let client_identity = ClientIdentity { config, expires: identity.expires() };
+        *self.client_identity.write() = client_identity;
         Ok(())
     }
 
-    /// Opens a socket for dialling only: on the loopback if the target is there, else on any address.
+    /// Binds an outbound-only endpoint, on the loopback interface if the target is there and
+    /// otherwise on all interfaces.
     ///
     /// # Errors
     /// As [`Quic::bind`].
-    pub fn for_dialling(target: SocketAddr, identity: &Identity) -> Result<Self, std::io::Error> {
+    pub fn bind_outbound(target: SocketAddr, identity: &Identity) -> Result<Self, std::io::Error> {
         let ip: std::net::IpAddr = match (target.ip().is_loopback(), target.is_ipv4()) {
             (true, true) => std::net::Ipv4Addr::LOCALHOST.into(),
             (true, false) => std::net::Ipv6Addr::LOCALHOST.into(),
@@ -214,22 +221,23 @@ impl Quic {
         Self::open(SocketAddr::new(ip, 0), identity, false, None)
     }
 
-    /// These are the nodes of the cluster, and where they are: the faults of links are about them.
-    pub(crate) fn follow(&self, members: &[(NodeId, SocketAddr)]) {
+    /// Passes the member addresses to the link faults.
+    pub(crate) fn set_members(&self, members: &[(NodeId, SocketAddr)]) {
         if let Some(faults) = &self.faults {
-            faults.follow(members);
+            faults.set_members(members);
         }
     }
 
-    /// Where we listen.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// The socket is gone.
+    /// Fails if the socket is closed.
     pub fn address(&self) -> Result<SocketAddr, std::io::Error> {
         self.endpoint.local_addr()
     }
 
-    /// Connections that QUIC holds at the moment, both ways, with those that are not finished yet or have just ended.
+    /// Returns the number of inbound and outbound QUIC connections, including those that are
+    /// handshaking or draining.
     pub fn open_connections(&self) -> usize {
         self.endpoint.open_connections()
     }
@@ -239,54 +247,57 @@ impl Quic {
         serve::accept(self.endpoint.clone(), handler).await;
     }
 
-    /// Connects, checks who is there, and opens the lanes. `me` is the node that dials, if one does.
+    /// Connects, verifies the peer and opens the channels. `me` is the local node ID, if the caller
+    /// is a node.
     ///
-    /// A link that is returned has been greeted by the other side: before that, a refused certificate looks like a
-    /// connection that stands (TLS 1.3 answers the client before it has judged it).
+    /// The link is returned only after the peer has accepted the hello. Before that, a connection
+    /// with a rejected certificate appears open, because TLS 1.3 completes on the client before the
+    /// server has verified it.
     ///
     /// # Errors
     /// See [`DialError`].
     pub async fn dial(
         &self,
         address: SocketAddr,
-        expect: Expect,
+        expected: ExpectedPeer,
         role: Role,
         me: Option<NodeId>,
     ) -> Result<Link, DialError> {
-        let name = match expect {
-            Expect::AnyNode => role_name(Role::Node),
-            Expect::Node(node) => node_name(node),
+        let name = match expected {
+            ExpectedPeer::AnyNode => role_name(Role::Node),
+            ExpectedPeer::Node(node) => node_name(node),
         };
         let (config, expires) = {
-            let dials_as = self.dials_as.read();
-            (dials_as.config.clone(), dials_as.expires)
+            let client_identity = self.client_identity.read();
+            (client_identity.config.clone(), client_identity.expires)
         };
-        let mut late = DialError::Silence;
+        let mut timeout_error = DialError::NoResponse;
         let dial = async {
             let mut connecting = self
                 .endpoint
                 .connect_with(config, address, &name)
                 .map_err(|e| DialError::Address(e.to_string()))?;
-            connecting.handshake_data().await.map_err(failed_handshake)?;
-            late = DialError::Busy;
-            let connection = connecting.await.map_err(failed_handshake)?;
+            connecting.handshake_data().await.map_err(handshake_error)?;
+            timeout_error = DialError::Busy;
+            let connection = connecting.await.map_err(handshake_error)?;
             Link::open(connection, role, me, expires).await
         };
-        let dialled = tokio::time::timeout(DIAL_LIMIT, dial).await;
-        dialled.unwrap_or(Err(late))
+        let dialled = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
+        dialled.unwrap_or(Err(timeout_error))
     }
 
-    /// Says goodbye to all peers, and waits at most so long until they have heard it. Without a moment of patience the
-    /// goodbye may never leave, and peers notice only by silence.
-    pub async fn close(&self, patience: Duration) {
+    /// Closes all connections and waits up to `timeout` for the peers to be notified. Without this
+    /// wait, the close frames might not be sent, and peers would notice only at the idle timeout.
+    pub async fn close(&self, timeout: Duration) {
         self.endpoint.close(0u32.into(), b"stopping");
-        let _ = tokio::time::timeout(patience, self.endpoint.wait_idle()).await;
+        let _ = tokio::time::timeout(timeout, self.endpoint.wait_idle()).await;
     }
 }
 
-/// Why there was no handshake. If it was we who found a certificate out of its time, our own clock may be what is wrong.
-fn failed_handshake(error: quinn::ConnectionError) -> DialError {
-    /// TLS has one word for "expired" and "not valid yet".
+/// Classifies a handshake failure. If the local side found the certificate outside its validity
+/// period, the local clock may be wrong.
+fn handshake_error(error: quinn::ConnectionError) -> DialError {
+    /// TLS uses one alert for both "expired" and "not yet valid".
     const CERTIFICATE_EXPIRED: u8 = 45;
     /// The peer does not accept our ALPN identifier (RFC 7301, section 3.2).
     const NO_APPLICATION_PROTOCOL: u8 = 120;
@@ -296,8 +307,8 @@ fn failed_handshake(error: quinn::ConnectionError) -> DialError {
         {
             DialError::Version
         }
-        quinn::ConnectionError::TransportError(own)
-            if own.code == quinn::TransportErrorCode::crypto(CERTIFICATE_EXPIRED) =>
+        quinn::ConnectionError::TransportError(local)
+            if local.code == quinn::TransportErrorCode::crypto(CERTIFICATE_EXPIRED) =>
         {
             DialError::Clock
         }
@@ -306,8 +317,8 @@ fn failed_handshake(error: quinn::ConnectionError) -> DialError {
     }
 }
 
-/// Why nobody greets us though there was a handshake.
-pub(crate) fn refused(error: quinn::ConnectionError) -> DialError {
+/// Classifies a failure between the handshake and the hello reply.
+pub(crate) fn hello_error(error: quinn::ConnectionError) -> DialError {
     match error {
         quinn::ConnectionError::ApplicationClosed(close) if close.error_code == REVOKED.into() => {
             DialError::Revoked
@@ -317,12 +328,13 @@ pub(crate) fn refused(error: quinn::ConnectionError) -> DialError {
     }
 }
 
-/// Whether the other side has let go of a connection without a word. Nodes do so with handshakes, when too many are unfinished
-/// (`admission.rs`); in whatever else they close they say why.
+/// Returns true if the peer dropped the connection without a reason. Nodes do so only when evicting
+/// a pending handshake (`admission.rs`).
 fn was_dropped(error: &quinn::ConnectionError) -> bool {
     match error {
         quinn::ConnectionError::ConnectionClosed(close) => {
-            close.error_code == quinn::TransportErrorCode::APPLICATION_ERROR // its words are not sent before the handshake is over
+            // QUIC does not send the reason before the handshake completes.
+            close.error_code == quinn::TransportErrorCode::APPLICATION_ERROR
         }
         quinn::ConnectionError::ApplicationClosed(close) => {
             close.error_code == 0u32.into() && close.reason.is_empty()
@@ -354,8 +366,9 @@ impl quinn::crypto::HmacKey for ResetKey {
     }
 }
 
-/// Both keys come from the private key, so that a restarted process can reset connections of its former life: it must
-/// recognise their ids (else it drops the packets unseen) and sign what the peer was promised.
+/// Derives both keys from the private key, so that a restarted process can reset the connections of
+/// its predecessor. It must recognize their connection IDs, or it would drop the packets, and it
+/// must reproduce the reset tokens that the peers hold.
 fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
     let secret = identity.key.secret_der();
     let reset = ResetKey(blake3::derive_key("atoll 2026 quic reset key", secret));
@@ -394,11 +407,11 @@ fn configs(
     server.max_early_data_size = 0;
     let mut server =
         quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server)?));
-    // what a client may have; a node is given more when its certificate has been seen
+    // Start with the client limits. They are raised once a node certificate has been verified.
     let mut transport = transport_config();
     transport
-        .receive_window(Class::Client.receive_window_bytes().into())
-        .send_window(Class::Client.send_window_bytes());
+        .receive_window(PeerClass::Client.receive_window_bytes().into())
+        .send_window(PeerClass::Client.send_window_bytes());
     server.transport_config(Arc::new(transport));
     server.max_incoming(256).incoming_buffer_size_total(4 << 20);
 
@@ -414,13 +427,14 @@ fn configs(
     Ok((server, client))
 }
 
-/// So many packets may share one acknowledgement. Nearly each is answered by a packet that carries one anyway; the usual 1 makes
-/// every second packet wake the other side for nothing but that.
-const ACKS_EVERY: u32 = 10;
+/// The number of packets that may share one acknowledgement. Almost every packet gets a response
+/// that carries one anyway. With the default of 1, every second packet wakes the peer only for an
+/// acknowledgement.
+const ACK_THRESHOLD: u32 = 10;
 
 fn transport_config() -> quinn::TransportConfig {
     let mut acks = quinn::AckFrequencyConfig::default();
-    acks.ack_eliciting_threshold(ACKS_EVERY.into());
+    acks.ack_eliciting_threshold(ACK_THRESHOLD.into());
     let mut path = quinn::MtuDiscoveryConfig::default();
     path.upper_bound(DATAGRAM_BYTES_MAX);
     let mut config = quinn::TransportConfig::default();
@@ -428,13 +442,13 @@ fn transport_config() -> quinn::TransportConfig {
         .ack_frequency_config(Some(acks))
         .mtu_discovery_config(Some(path))
         .keep_alive_interval(Some(Duration::from_secs(1)))
-        .max_idle_timeout(Some(IDLE_LIMIT.try_into().expect("5 s fits")))
+        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("5 s fits")))
         .initial_rtt(Duration::from_millis(20))
         .stream_receive_window((2u32 << 20).into())
-        .receive_window(Class::Node.receive_window_bytes().into())
-        .send_window(Class::Node.send_window_bytes())
-        .max_concurrent_bidi_streams(8u32.into()) // the lanes
-        .max_concurrent_uni_streams(64u32.into()) // frames too long for a lane
+        .receive_window(PeerClass::Node.receive_window_bytes().into())
+        .send_window(PeerClass::Node.send_window_bytes())
+        .max_concurrent_bidi_streams(8u32.into()) // Channels.
+        .max_concurrent_uni_streams(64u32.into()) // Frames that are too large for a channel.
         .datagram_receive_buffer_size(None);
     config
 }
@@ -446,7 +460,7 @@ mod tests {
     #[test]
     fn rejected_alpn_is_reported_as_a_version_mismatch() {
         let closed_with = |alert| {
-            failed_handshake(quinn::ConnectionError::ConnectionClosed(quinn::ConnectionClose {
+            handshake_error(quinn::ConnectionError::ConnectionClosed(quinn::ConnectionClose {
                 error_code: quinn::TransportErrorCode::crypto(alert),
                 frame_type: None,
                 reason: bytes::Bytes::new(),

@@ -1,12 +1,13 @@
-//! Access control: what users may do, as data that operators change while the cluster runs.
+//! Access control: user permissions, which operators can change while the cluster runs.
 //!
-//! A certificate says who somebody is ([`crate::Role`]); a **grant** says what a user may do with which buckets. Roles are groups
-//! of grants, and a user has those of each role it was given. All of it travels with the definitions of buckets and needs no
-//! quorum and no log either: two of these have one join, whoever joins them, so a stolen certificate can be revoked on whichever
-//! side of a partition somebody notices.
+//! A certificate identifies its holder ([`crate::Role`]). A **grant** gives a user a right on a set
+//! of buckets. A role is a group of grants, and a user has the grants of all assigned roles. This
+//! state is gossiped with the bucket definitions and needs neither a quorum nor a log: any two
+//! states have a deterministic join. A stolen certificate can therefore be revoked on either side
+//! of a network partition.
 //!
 //! ```text
-//!   to whom, what        ──▶ given or taken away: the later change wins, and of two at once the one that takes away
+//!   grantee, privilege   ──▶ granted or removed: the later change wins; on a tie, removal wins
 //!   a user or a node     ──▶ its revocations, a set that only grows (see [`Revocation`])
 //!   a serial number      ──▶ this certificate is revoked
 //!   a restored backup    ──▶ whether an operator has confirmed its grants; confirmed wins
@@ -20,10 +21,10 @@ use crate::limits::{GRANTS_MAX, NAME_BYTES_MAX, PRINCIPAL_BYTES_MAX, REGISTRY_EN
 
 mod revocation;
 
-use revocation::Revoked;
-pub use revocation::{Certificates, Revocation, RevocationId, Serial};
+use revocation::RevocationSet;
+pub use revocation::{CertificateSelector, Revocation, RevocationId, Serial};
 
-/// What may be done with a bucket. Each right has those before it.
+/// A permission on a bucket. Each right includes the preceding ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Right {
     /// Read keys and list them.
@@ -35,11 +36,11 @@ pub enum Right {
 }
 
 impl Right {
-    /// All of them.
+    /// All rights, in ascending order.
     pub const ALL: [Right; 3] = [Right::Read, Right::Write, Right::Manage];
 
-    /// The word for people and JSON.
-    pub fn word(self) -> &'static str {
+    /// Returns the name used in text and JSON output.
+    pub fn as_str(self) -> &'static str {
         match self {
             Right::Read => "read",
             Right::Write => "write",
@@ -50,52 +51,52 @@ impl Right {
 
 impl fmt::Display for Right {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
-/// Whom a grant is for: a user, `ann`, or all who have a role, `@shop`.
+/// The recipient of a grant: a user (`ann`) or a role (`@shop`).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Principal(String);
 
-/// The role that every user has.
-pub const EVERYBODY: &str = "@everybody";
+/// The name of the role that every user has.
+pub const ALL_USERS_ROLE: &str = "@everybody";
 
 impl Principal {
-    /// The role that every user has.
-    pub fn everybody() -> Self {
-        Principal(EVERYBODY.into())
+    /// Returns the role that every user has.
+    pub fn all_users() -> Self {
+        Principal(ALL_USERS_ROLE.into())
     }
 
-    /// The text.
+    /// Returns the name, including the `@` of a role.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether it is a role.
+    /// Returns true if this is a role.
     pub fn is_role(&self) -> bool {
         self.0.starts_with('@')
     }
 }
 
 impl FromStr for Principal {
-    type Err = BadGrant;
+    type Err = GrantError;
 
-    fn from_str(text: &str) -> Result<Self, BadGrant> {
+    fn from_str(text: &str) -> Result<Self, GrantError> {
         let name = text.strip_prefix('@').unwrap_or(text);
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-        let is_good = (1..=PRINCIPAL_BYTES_MAX).contains(&name.len())
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+        let is_valid = (1..=PRINCIPAL_BYTES_MAX).contains(&name.len())
             && !name.starts_with('-')
-            && name.bytes().all(is_plain);
-        if is_good { Ok(Principal(text.into())) } else { Err(BadGrant::Principal(text.into())) }
+            && name.bytes().all(is_allowed);
+        if is_valid { Ok(Principal(text.into())) } else { Err(GrantError::Principal(text.into())) }
     }
 }
 
 impl TryFrom<String> for Principal {
-    type Error = BadGrant;
+    type Error = GrantError;
 
-    fn try_from(text: String) -> Result<Self, BadGrant> {
+    fn try_from(text: String) -> Result<Self, GrantError> {
         text.parse()
     }
 }
@@ -118,45 +119,49 @@ impl fmt::Display for Principal {
     }
 }
 
-/// Buckets by name: one, or with `*` at the end all whose names begin so. What does not exist yet is meant too.
+/// A bucket name, or a name prefix followed by `*`. It also matches buckets that are created later.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct BucketPattern(String);
 
 impl BucketPattern {
-    /// All buckets.
+    /// Returns the pattern that matches all buckets.
     pub fn all() -> Self {
         BucketPattern("*".into())
     }
 
-    /// The text.
+    /// Returns the pattern as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether a bucket of this name is meant.
-    pub fn covers(&self, name: &str) -> bool {
+    /// Returns true if the pattern matches the bucket name.
+    pub fn matches(&self, name: &str) -> bool {
         match self.0.strip_suffix('*') {
-            Some(begin) => name.starts_with(begin),
+            Some(prefix) => name.starts_with(prefix),
             None => name == self.0,
         }
     }
 }
 
 impl FromStr for BucketPattern {
-    type Err = BadGrant;
+    type Err = GrantError;
 
-    fn from_str(text: &str) -> Result<Self, BadGrant> {
+    fn from_str(text: &str) -> Result<Self, GrantError> {
         let fits = (1..=NAME_BYTES_MAX).contains(&text.len());
-        let is_good = fits && !text.contains('@') && !text.chars().any(char::is_control);
-        if is_good { Ok(BucketPattern(text.into())) } else { Err(BadGrant::Pattern(text.into())) }
+        let is_valid = fits && !text.contains('@') && !text.chars().any(char::is_control);
+        if is_valid {
+            Ok(BucketPattern(text.into()))
+        } else {
+            Err(GrantError::Pattern(text.into()))
+        }
     }
 }
 
 impl TryFrom<String> for BucketPattern {
-    type Error = BadGrant;
+    type Error = GrantError;
 
-    fn try_from(text: String) -> Result<Self, BadGrant> {
+    fn try_from(text: String) -> Result<Self, GrantError> {
         text.parse()
     }
 }
@@ -167,59 +172,61 @@ impl From<BucketPattern> for String {
     }
 }
 
-/// Something that is given to somebody.
+/// A privilege assigned to a user or role.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Grant {
-    /// To whom.
-    pub to: Principal,
-    /// What.
-    pub what: Granted,
+    /// The user or role that receives the privilege.
+    pub grantee: Principal,
+    /// The right or role that is granted.
+    pub privilege: Privilege,
 }
 
-/// What is given.
+/// The content of a grant: a right or a role.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Granted {
-    /// A right in these buckets.
+pub enum Privilege {
+    /// A right on the matching buckets.
     Right(Right, BucketPattern),
-    /// All that a role has.
+    /// All privileges of a role.
     Role(Principal),
 }
 
 impl Grant {
-    /// Whether it says something: a user is given a role, and a role is given no other one.
+    /// Validates the grant. Roles can be assigned only to users, not to other roles.
     ///
     /// # Errors
-    /// The rule that is broken.
-    pub fn check(&self) -> Result<(), BadGrant> {
-        match &self.what {
-            Granted::Right(..) => Ok(()),
-            Granted::Role(role) if !role.is_role() => Err(BadGrant::NoRole(role.clone())),
-            Granted::Role(role) if role.as_str() == EVERYBODY => Err(BadGrant::EverybodyHasIt),
-            Granted::Role(_) if self.to.is_role() => Err(BadGrant::RoleOfRole),
-            Granted::Role(_) => Ok(()),
+    /// Returns the rule that the grant violates.
+    pub fn check(&self) -> Result<(), GrantError> {
+        match &self.privilege {
+            Privilege::Right(..) => Ok(()),
+            Privilege::Role(role) if !role.is_role() => Err(GrantError::NotARole(role.clone())),
+            Privilege::Role(role) if role.as_str() == ALL_USERS_ROLE => {
+                Err(GrantError::ImplicitRole)
+            }
+            Privilege::Role(_) if self.grantee.is_role() => Err(GrantError::NestedRole),
+            Privilege::Role(_) => Ok(()),
         }
     }
 }
 
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.what {
-            Granted::Right(right, buckets) => write!(f, "{} {right} {}", self.to, buckets.0),
-            Granted::Role(role) => write!(f, "{} {role}", self.to),
+        match &self.privilege {
+            Privilege::Right(right, buckets) => write!(f, "{} {right} {}", self.grantee, buckets.0),
+            Privilege::Role(role) => write!(f, "{} {role}", self.grantee),
         }
     }
 }
 
-/// A change of who may do what.
+/// A change to the access control state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessChange {
-    /// Give this.
+    /// Add a grant.
     Grant(Grant),
-    /// Take this away.
+    /// Remove a grant.
     Ungrant(Grant),
     /// Revoke certificates.
     Revoke(Revocation),
-    /// Accept the grants of a restored backup. See [`Access::is_suspended`].
+    /// Accept the grants of a restored backup. See [`AccessControl::is_suspended`].
     ConfirmRestore,
 }
 
@@ -234,56 +241,57 @@ impl fmt::Display for AccessChange {
     }
 }
 
-/// How often a grant may change. Nobody comes so far who does not want to; then it can be taken away still, for good.
+/// Maximum number of changes to one grant. Normal use never reaches it. At the limit, the grant can
+/// still be removed, permanently.
 const CHANGES_MAX: u64 = 1 << 32;
 
-/// Who may do what.
+/// The access control state of a cluster: grants, revocations and restore confirmations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
-    grants: BTreeMap<Grant, Stand>,
-    revoked: Revoked,
+pub struct AccessControl {
+    grants: BTreeMap<Grant, GrantState>,
+    revoked: RevocationSet,
     /// By backup ID: whether an operator has confirmed the grants that its restore brought back.
     restores: BTreeMap<u128, bool>,
 }
 
-/// How a grant stands. The greater one wins.
+/// The version and status of a grant. The greater value wins in a join.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct Stand {
-    /// Counts changes; 0 = as in every new cluster.
+struct GrantState {
+    /// Change counter; 0 is the initial state of a new cluster.
     number: u64,
-    is_taken_away: bool,
-    /// Who made the change.
+    is_removed: bool,
+    /// The node that made the change.
     node: u32,
 }
 
-impl Default for Access {
-    /// Of a new cluster: every user may read and write every bucket.
+impl Default for AccessControl {
+    /// Returns the state of a new cluster: every user may read and write every bucket.
     fn default() -> Self {
-        let what = Granted::Right(Right::Write, BucketPattern::all());
-        let all = Grant { to: Principal::everybody(), what };
-        let grants = BTreeMap::from([(all, Stand::default())]);
-        Access { grants, revoked: Revoked::default(), restores: BTreeMap::new() }
+        let privilege = Privilege::Right(Right::Write, BucketPattern::all());
+        let all = Grant { grantee: Principal::all_users(), privilege };
+        let grants = BTreeMap::from([(all, GrantState::default())]);
+        AccessControl { grants, revoked: RevocationSet::default(), restores: BTreeMap::new() }
     }
 }
 
-impl Access {
-    /// What is given now.
+impl AccessControl {
+    /// Returns the active grants.
     pub fn grants(&self) -> impl Iterator<Item = &Grant> {
-        self.grants.iter().filter(|(_, stand)| !stand.is_taken_away).map(|(grant, _)| grant)
+        self.grants.iter().filter(|(_, state)| !state.is_removed).map(|(grant, _)| grant)
     }
 
     /// Returns the grants that were removed.
     pub fn removed_grants(&self) -> impl Iterator<Item = &Grant> {
-        self.grants.iter().filter(|(_, stand)| stand.is_taken_away).map(|(grant, _)| grant)
+        self.grants.iter().filter(|(_, state)| state.is_removed).map(|(grant, _)| grant)
     }
 
     /// Returns only the revocations and the removed grants. Joining the result into another state
     /// never gives a user a right.
     #[must_use]
-    pub fn removals(&self) -> Access {
+    pub fn removals(&self) -> AccessControl {
         let mut grants = self.grants.clone();
-        grants.retain(|_, stand| stand.is_taken_away);
-        Access { grants, revoked: self.revoked.clone(), restores: BTreeMap::new() }
+        grants.retain(|_, state| state.is_removed);
+        AccessControl { grants, revoked: self.revoked.clone(), restores: BTreeMap::new() }
     }
 
     /// Returns true if the cluster was restored from a backup without knowledge of later removals,
@@ -302,67 +310,68 @@ impl Access {
         self.restores.retain(|_, is_confirmed| !*is_confirmed);
     }
 
-    /// The most that a user may do with a bucket of this name.
+    /// Returns the highest right that the user has on the bucket.
     pub fn right(&self, user: &str, bucket: &str) -> Option<Right> {
-        self.reasons(user, bucket).map(|(right, _)| right).max()
+        self.matching_grants(user, bucket).map(|(right, _)| right).max()
     }
 
-    /// The grants by which a user may do something with a bucket.
-    pub fn reasons<'a>(
+    /// Returns the grants that give the user a right on the bucket.
+    pub fn matching_grants<'a>(
         &'a self,
         user: &'a str,
         bucket: &'a str,
     ) -> impl Iterator<Item = (Right, &'a Grant)> {
         let roles: Vec<&str> = self.roles(user).collect();
-        self.grants().filter_map(move |grant| match &grant.what {
-            Granted::Right(right, buckets) if buckets.covers(bucket) => {
-                let to = grant.to.as_str();
-                (to == user || roles.contains(&to)).then_some((*right, grant))
+        self.grants().filter_map(move |grant| match &grant.privilege {
+            Privilege::Right(right, buckets) if buckets.matches(bucket) => {
+                let grantee = grant.grantee.as_str();
+                (grantee == user || roles.contains(&grantee)).then_some((*right, grant))
             }
-            Granted::Right(..) | Granted::Role(_) => None,
+            Privilege::Right(..) | Privilege::Role(_) => None,
         })
     }
 
     fn roles(&self, user: &str) -> impl Iterator<Item = &str> {
-        let given = self.grants().filter_map(move |grant| match &grant.what {
-            Granted::Role(role) if grant.to.as_str() == user => Some(role.as_str()),
-            Granted::Role(_) | Granted::Right(..) => None,
+        let assigned = self.grants().filter_map(move |grant| match &grant.privilege {
+            Privilege::Role(role) if grant.grantee.as_str() == user => Some(role.as_str()),
+            Privilege::Role(_) | Privilege::Right(..) => None,
         });
-        given.chain([EVERYBODY])
+        assigned.chain([ALL_USERS_ROLE])
     }
 
-    /// What concerns a user, and what is everybody's: enough to know what she may do, and nothing about others.
+    /// Returns the subset that applies to one user, including the grants to all users. It
+    /// determines that user's permissions and reveals nothing about other users.
     #[must_use]
-    pub fn concerning(&self, user: &str) -> Access {
+    pub fn visible_to(&self, user: &str) -> AccessControl {
         let roles: Vec<&str> = self.roles(user).collect();
         let grants = self.grants.iter().filter(|(grant, _)| {
-            let to = grant.to.as_str();
-            to == user || roles.contains(&to)
+            let grantee = grant.grantee.as_str();
+            grantee == user || roles.contains(&grantee)
         });
-        let grants = grants.map(|(grant, stand)| (grant.clone(), *stand)).collect();
-        Access { grants, revoked: self.revoked.public(), restores: self.restores.clone() }
+        let grants = grants.map(|(grant, state)| (grant.clone(), *state)).collect();
+        AccessControl { grants, revoked: self.revoked.public(), restores: self.restores.clone() }
     }
 
-    /// Everybody who has something.
-    pub fn known(&self) -> Vec<String> {
-        let mut known: Vec<String> = self.grants().map(|grant| grant.to.to_string()).collect();
-        known.dedup();
-        known
+    /// Returns the names of all principals that have an active grant.
+    pub fn grantees(&self) -> Vec<String> {
+        let mut names: Vec<String> = self.grants().map(|grant| grant.grantee.to_string()).collect();
+        names.dedup();
+        names
     }
 
-    /// Makes a change at this time. Whether anything is different now.
+    /// Applies a change made by `node` at `now_ms`. Returns true if the state changed.
     ///
     /// # Errors
-    /// It makes no sense. Nothing is changed.
+    /// Fails without modifying the state if the change is invalid.
     pub fn change(
         &mut self,
         change: &AccessChange,
         node: u32,
         now_ms: u64,
-    ) -> Result<bool, BadGrant> {
+    ) -> Result<bool, GrantError> {
         match change {
-            AccessChange::Grant(grant) => self.give(grant, node),
-            AccessChange::Ungrant(grant) => self.take_away(grant, node),
+            AccessChange::Grant(grant) => self.add_grant(grant, node),
+            AccessChange::Ungrant(grant) => self.remove_grant(grant, node),
             AccessChange::Revoke(revocation) => self.revoked.add(revocation, now_ms),
             AccessChange::ConfirmRestore => {
                 let was_suspended = self.is_suspended();
@@ -372,53 +381,59 @@ impl Access {
         }
     }
 
-    fn give(&mut self, grant: &Grant, node: u32) -> Result<bool, BadGrant> {
+    fn add_grant(&mut self, grant: &Grant, node: u32) -> Result<bool, GrantError> {
         grant.check()?;
-        if let Granted::Role(role) = &grant.what
-            && !self.grants().any(|given| given.to == *role)
+        if let Privilege::Role(role) = &grant.privilege
+            && !self.grants().any(|active| active.grantee == *role)
         {
-            let roles = self.known().into_iter().filter(|known| known.starts_with('@'));
-            return Err(BadGrant::UnknownRole { role: role.clone(), roles: roles.collect() });
+            let roles = self.grantees().into_iter().filter(|name| name.starts_with('@'));
+            return Err(GrantError::UnknownRole { role: role.clone(), roles: roles.collect() });
         }
         let before = self.grants.get(grant).copied();
-        if before.is_some_and(|stand| !stand.is_taken_away) {
+        if before.is_some_and(|state| !state.is_removed) {
             return Ok(false);
         }
         if before.is_none() && self.grants.len() >= GRANTS_MAX {
-            return Err(BadGrant::TooMany);
+            return Err(GrantError::TooMany);
         }
         let number = before.unwrap_or_default().number + 1;
         if number > CHANGES_MAX {
-            return Err(BadGrant::WornOut(grant.to_string()));
+            return Err(GrantError::ChangeLimitReached(grant.to_string()));
         }
-        self.grants.insert(grant.clone(), Stand { number, is_taken_away: false, node });
+        self.grants.insert(grant.clone(), GrantState { number, is_removed: false, node });
         Ok(true)
     }
 
-    fn take_away(&mut self, grant: &Grant, node: u32) -> Result<bool, BadGrant> {
+    fn remove_grant(&mut self, grant: &Grant, node: u32) -> Result<bool, GrantError> {
         match self.grants.get_mut(grant) {
-            Some(stand) if stand.is_taken_away => Ok(false),
-            Some(stand) => {
-                let number = (stand.number + 1).min(CHANGES_MAX);
-                *stand = Stand { number, is_taken_away: true, node };
+            Some(state) if state.is_removed => Ok(false),
+            Some(state) => {
+                let number = (state.number + 1).min(CHANGES_MAX);
+                *state = GrantState { number, is_removed: true, node };
                 Ok(true)
             }
             None => {
-                let has = self.grants().filter(|given| given.to == grant.to);
-                let has: Vec<String> = has.map(Grant::to_string).collect();
-                match has.is_empty() {
-                    true => Err(BadGrant::Unknown { who: grant.to.clone(), known: self.known() }),
-                    false => Err(BadGrant::NotGiven { who: grant.to.clone(), has }),
+                let existing = self.grants().filter(|active| active.grantee == grant.grantee);
+                let existing: Vec<String> = existing.map(Grant::to_string).collect();
+                match existing.is_empty() {
+                    true => Err(GrantError::Unknown {
+                        principal: grant.grantee.clone(),
+                        grantees: self.grantees(),
+                    }),
+                    false => Err(GrantError::NotGranted {
+                        principal: grant.grantee.clone(),
+                        grants: existing,
+                    }),
                 }
             }
         }
     }
 
-    /// Takes over what another one knows.
-    pub fn join(&mut self, other: &Access) {
-        for (grant, theirs) in &other.grants {
-            let ours = self.grants.entry(grant.clone()).or_insert(*theirs);
-            *ours = (*ours).max(*theirs);
+    /// Merges another state into this one.
+    pub fn join(&mut self, other: &AccessControl) {
+        for (grant, remote) in &other.grants {
+            let local = self.grants.entry(grant.clone()).or_insert(*remote);
+            *local = (*local).max(*remote);
         }
         self.revoked.join(&other.revoked);
         for (backup, is_confirmed) in &other.restores {
@@ -426,94 +441,103 @@ impl Access {
         }
     }
 
-    /// Canonical bytes.
+    /// Returns the canonical encoding.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("plain data")
+        postcard::to_stdvec(self).expect("serializing to memory cannot fail")
     }
 
-    /// Reads what [`encode`](Access::encode) has written.
+    /// Decodes the output of [`encode`](AccessControl::encode).
     ///
     /// # Errors
-    /// These bytes are none, or say what cannot be.
-    pub fn decode(bytes: &[u8]) -> Result<Access, BadGrant> {
-        let access: Access = postcard::from_bytes(bytes).map_err(|_| BadGrant::Malformed)?;
+    /// Fails if the bytes are malformed or describe an invalid state.
+    pub fn decode(bytes: &[u8]) -> Result<AccessControl, GrantError> {
+        let access: AccessControl =
+            postcard::from_bytes(bytes).map_err(|_| GrantError::Malformed)?;
         let count = access.grants.len().max(access.revoked.count()).max(access.restores.len());
-        let is_worn = |stand: &Stand| stand.number > CHANGES_MAX;
-        if count > REGISTRY_ENTRIES_MAX || access.grants.values().any(is_worn) {
-            return Err(BadGrant::Malformed);
+        let exceeds_limit = |state: &GrantState| state.number > CHANGES_MAX;
+        if count > REGISTRY_ENTRIES_MAX || access.grants.values().any(exceeds_limit) {
+            return Err(GrantError::Malformed);
         }
         access.grants.keys().try_for_each(Grant::check)?;
         Ok(access)
     }
 }
 
-/// What cannot be given or taken away. Nothing was done.
+/// The reason why an access change was rejected. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadGrant {
-    /// No name of a user or a role.
+pub enum GrantError {
+    /// The user or role name is invalid.
     #[error(
-        "`{0}`: a user has 1 to {PRINCIPAL_BYTES_MAX} letters, digits, `-` and `_`, and a role a `@` before them"
+        "invalid user or role name `{0}`: use 1 to {PRINCIPAL_BYTES_MAX} letters, digits, \
+             `-` and `_`, with the prefix `@` for a role"
     )]
     Principal(String),
-    /// No name of buckets.
-    #[error("`{0}` names no buckets: `carts` is one, `shop-*` all that begin so, `*` all")]
-    Pattern(String),
-    /// A user where a role belongs.
+    /// The bucket pattern is invalid.
     #[error(
-        "`{0}` is a user; what is given to somebody is a role, `@{0}`, or a right: read, write or manage"
+        "invalid bucket pattern `{0}`: use a name (`carts`), a prefix (`shop-*`) or `*` for \
+             all buckets"
     )]
-    NoRole(Principal),
-    /// The role that everybody has.
-    #[error("every user has the role {EVERYBODY} already")]
-    EverybodyHasIt,
-    /// Roles do not nest.
-    #[error("a role is given to users, not to other roles; give this one its own rights")]
-    RoleOfRole,
-    /// Nothing was given to the role.
+    Pattern(String),
+    /// A user was given where a role is required.
     #[error(
-        "there is no role {role}; there are {}. Give it a right first: atoll cluster grant {role} read BUCKET",
+        "cannot grant `{0}`: it is a user; specify a role (`@{0}`) or a right (read, write \
+             or manage)"
+    )]
+    NotARole(Principal),
+    /// The role that all users have cannot be assigned.
+    #[error("every user already has the role {ALL_USERS_ROLE}")]
+    ImplicitRole,
+    /// Roles do not nest.
+    #[error("cannot assign a role to another role; grant rights to that role directly")]
+    NestedRole,
+    /// The role has no grants.
+    #[error(
+        "unknown role {role}; existing roles: {}. Create it by granting a right: atoll \
+             cluster grant {role} read BUCKET",
         roles.join(", ")
     )]
     UnknownRole {
-        /// What was asked for.
+        /// The requested role.
         role: Principal,
-        /// Those that there are.
+        /// The existing roles.
         roles: Vec<String>,
     },
-    /// Nothing was ever given to this one.
-    #[error("nothing was given to {who}; something was to {}", known.join(", "))]
+    /// The principal has no grants.
+    #[error("{principal} has no grants; users and roles with grants: {}", grantees.join(", "))]
     Unknown {
-        /// Who was named.
-        who: Principal,
-        /// Those who were given something.
-        known: Vec<String>,
+        /// The requested principal.
+        principal: Principal,
+        /// The principals that have grants.
+        grantees: Vec<String>,
     },
-    /// Something else was.
-    #[error("{who} was not given that, but: {}", has.join("; "))]
-    NotGiven {
-        /// Who was named.
-        who: Principal,
-        /// What that one has.
-        has: Vec<String>,
+    /// The principal has grants, but not the requested one.
+    #[error("{principal} does not have that grant; current grants: {}", grants.join("; "))]
+    NotGranted {
+        /// The requested principal.
+        principal: Principal,
+        /// The principal's current grants.
+        grants: Vec<String>,
     },
-    /// Roles are no users.
-    #[error("{0} is a role and has no certificate; name a user, or a serial number")]
+    /// A role was named in a revocation.
+    #[error("{0} is a role and has no certificate; specify a user or a serial number")]
     RoleHasNoCertificate(Principal),
-    /// It has changed more often than anybody changes it.
+    /// The grant's change counter has reached its limit.
     #[error(
-        "`{0}` was changed as often as that is possible, and stays taken away; give it to a role, or other names of buckets"
+        "cannot grant `{0}` again: it has reached the maximum number of changes; use a role \
+             or a different bucket pattern"
     )]
-    WornOut(String),
-    /// No room for one more.
+    ChangeLimitReached(String),
+    /// The limit on grants is reached.
     #[error(
-        "a cluster remembers at most {GRANTS_MAX} grants, those that were taken away included; use roles, and patterns such as `shop-*`"
+        "the limit of {GRANTS_MAX} grants (including removed ones) is reached; use roles \
+             and patterns such as `shop-*`"
     )]
     TooMany,
-    /// No room for one more.
-    #[error("a cluster remembers at most {GRANTS_MAX} revocations; it is time for a new authority")]
+    /// The limit on revocations is reached.
+    #[error("the limit of {GRANTS_MAX} revocations is reached; replace the certificate authority")]
     TooManyRevoked,
-    /// Not as we would have written them.
-    #[error("these bytes do not say who may do what")]
+    /// The encoding is invalid.
+    #[error("malformed access control data")]
     Malformed,
 }
 

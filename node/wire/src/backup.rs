@@ -1,27 +1,14 @@
-//! Messages with which a client backs up a running node.
-//!
-//! The client takes all nodes through the steps of [`BackupStep`]; `atoll_node::backup::cut`
-//! explains why the result is consistent.
-//!
-//! ```text
-//!  a page, per row
-//!  +-------+------------+--------------+-----------+-----------+
-//!  | space | row length | value length | row       | value     |
-//!  | u8    | u16        | u32          | raw bytes | raw bytes |      big endian
-//!  +-------+------------+--------------+-----------+-----------+
-//! ```
-//!
-//! These bytes are also what a file of a backup holds, so they never change their meaning.
+//! Backup files store the same bytes, so this format must never change.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use serde::{Deserialize, Serialize};
 
-use crate::{limits::DUMP_ROWS_MAX, tails::cut};
+use crate::{limits::DUMP_ROWS_MAX, tails::take_bytes};
 
 /// A request for one step of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backup {
-    /// The same for all nodes and pages of one backup; drawn at random.
+pub struct BackupRequest {
+    /// The backup ID, chosen at random. It is the same for all nodes and pages of one backup.
     pub backup: u128,
     /// The step to perform.
     pub step: BackupStep,
@@ -82,43 +69,43 @@ impl BackupStatus {
 /// The reply to any step of a backup. Only the reply to [`BackupStep::Page`] has rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPage {
-    /// About how many rows there are in all, for whoever shows how far it is.
-    pub rows_in_all: u64,
-    /// There is no page behind this one, and the node has forgotten the backup.
-    pub ends: bool,
-    /// The state of the node. A page of rows reports only the damage that was found in it.
+    /// The approximate total number of rows, for progress reporting.
+    pub total_rows: u64,
+    /// True if this is the last page. The node has then discarded its snapshot.
+    pub is_last: bool,
+    /// The state of the node. A page of rows reports only the corruption that was found in it.
     pub status: BackupStatus,
-    /// Tail: [`BackupRow`]s; see [`BackupPage::read`].
+    /// Tail: [`BackupRow`]s; see [`BackupPage::decode_rows`].
     #[serde(skip)]
     pub rows: Bytes,
 }
 
-/// One row of a node's store, as it is.
+/// One raw row of a node's store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupRow {
-    /// In which of the ordered maps it lies; the storage numbers them.
+    /// The number of the keyspace, as assigned by the storage layer.
     pub space: u8,
-    /// Its name, 1 to 65,535 bytes.
+    /// The storage key, 1 to 65,535 bytes.
     pub row: Bytes,
-    /// What it holds.
+    /// The stored value.
     pub value: Bytes,
 }
 
 impl BackupRow {
-    /// Bytes before the name.
-    pub const HEAD_BYTES: usize = 7;
+    /// The size of the row header that precedes the storage key.
+    pub const HEADER_BYTES: usize = 7;
 }
 
 impl BackupPage {
-    /// The same page with these rows, at most [`DUMP_ROWS_MAX`].
+    /// Returns this page with the given rows, at most [`DUMP_ROWS_MAX`].
     #[must_use]
-    pub fn with(self, rows: &[BackupRow]) -> Self {
-        assert!(rows.len() <= DUMP_ROWS_MAX, "a page of at most {DUMP_ROWS_MAX} rows");
-        let bytes = |row: &BackupRow| BackupRow::HEAD_BYTES + row.row.len() + row.value.len();
+    pub fn with_rows(self, rows: &[BackupRow]) -> Self {
+        assert!(rows.len() <= DUMP_ROWS_MAX, "a page has at most {DUMP_ROWS_MAX} rows");
+        let bytes = |row: &BackupRow| BackupRow::HEADER_BYTES + row.row.len() + row.value.len();
         let mut out = Vec::with_capacity(rows.iter().map(bytes).sum());
         for BackupRow { space, row, value } in rows {
             out.put_u8(*space);
-            out.put_u16(u16::try_from(row.len()).expect("the name of a row is below 64 KiB"));
+            out.put_u16(u16::try_from(row.len()).expect("a storage key is shorter than 64 KiB"));
             out.put_u32(u32::try_from(value.len()).expect("a frame is below 4 GiB"));
             out.put_slice(row);
             out.put_slice(value);
@@ -126,21 +113,22 @@ impl BackupPage {
         BackupPage { rows: out.into(), ..self }
     }
 
-    /// The rows; `None` if the bytes are no page, or have more rows than a page may have. All bytes are slices of the
-    /// frame.
-    pub fn read(&self) -> Option<Vec<BackupRow>> {
-        let mut left = self.rows.clone();
+    /// Decodes the rows as slices of the frame, without copying. Returns `None` if the tail is
+    /// malformed or has too many rows.
+    pub fn decode_rows(&self) -> Option<Vec<BackupRow>> {
+        let mut remaining = self.rows.clone();
         let mut rows = Vec::new();
-        while !left.is_empty() {
-            if rows.len() == DUMP_ROWS_MAX || left.len() < BackupRow::HEAD_BYTES {
+        while !remaining.is_empty() {
+            if rows.len() == DUMP_ROWS_MAX || remaining.len() < BackupRow::HEADER_BYTES {
                 return None;
             }
-            let (space, row, value) = (left.get_u8(), left.get_u16(), left.get_u32());
+            let (space, row, value) =
+                (remaining.get_u8(), remaining.get_u16(), remaining.get_u32());
             if row == 0 {
                 return None;
             }
-            let row = cut(&mut left, row.into())?;
-            rows.push(BackupRow { space, row, value: cut(&mut left, value)? });
+            let row = take_bytes(&mut remaining, row.into())?;
+            rows.push(BackupRow { space, row, value: take_bytes(&mut remaining, value)? });
         }
         Some(rows)
     }

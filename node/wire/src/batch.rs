@@ -1,70 +1,71 @@
-//! Several requests between two nodes in one frame, and their answers in another.
+//! Batching of several internode requests into one frame, and of their replies into another.
 //!
-//! What stands in it are the frames as they would travel alone, one behind the other. Each is answered for itself, under its id.
-//! An answer may be missing: then nothing was done, and the request is asked again alone.
+//! A batch is a concatenation of complete frames. Each request gets its own reply with the same ID.
+//! A missing reply means that the request was not executed, and the sender retries it individually.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Frame,
-    frame::{Encoded, peek_length},
+    frame::{EncodedFrame, peek_length},
     limits::BATCH_MAX,
 };
 
-/// What one node asks of another in one turn of its event loop: [replicates](crate::Replicate) or [fetches](crate::Fetch).
+/// The [replicate](crate::ReplicateRequest) or [fetch](crate::FetchRequest) requests that a node
+/// sends to one peer in one iteration of its event loop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Batch {
-    /// Tail: frames; see [`Batch::read`].
+pub struct InternodeBatch {
+    /// Tail: frames; see [`InternodeBatch::decode_frames`].
     #[serde(skip)]
     pub requests: Bytes,
 }
 
-/// The answers.
+/// The replies to an [`InternodeBatch`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Batched {
-    /// Tail: frames; see [`Batched::read`].
+pub struct BatchReply {
+    /// Tail: frames; see [`BatchReply::decode_frames`].
     #[serde(skip)]
     pub replies: Bytes,
 }
 
-impl Batch {
-    /// These frames.
-    pub fn of(frames: &[Encoded]) -> Self {
-        Batch { requests: joined(frames) }
+impl InternodeBatch {
+    /// Creates a batch from encoded request frames.
+    pub fn new(frames: &[EncodedFrame]) -> Self {
+        InternodeBatch { requests: concat_frames(frames) }
     }
 
-    /// The frames; `None` if the bytes are none, or too many.
-    pub fn read(&self) -> Option<Vec<Frame>> {
-        frames(&self.requests)
-    }
-}
-
-impl Batched {
-    /// These frames.
-    pub fn of(frames: &[Encoded]) -> Self {
-        Batched { replies: joined(frames) }
-    }
-
-    /// The frames; `None` if the bytes are none, or too many.
-    pub fn read(&self) -> Option<Vec<Frame>> {
-        frames(&self.replies)
+    /// Decodes the frames. Returns `None` if they are malformed or too many.
+    pub fn decode_frames(&self) -> Option<Vec<Frame>> {
+        split_frames(&self.requests)
     }
 }
 
-fn joined(frames: &[Encoded]) -> Bytes {
+impl BatchReply {
+    /// Creates a batch from encoded reply frames.
+    pub fn new(frames: &[EncodedFrame]) -> Self {
+        BatchReply { replies: concat_frames(frames) }
+    }
+
+    /// Decodes the frames. Returns `None` if they are malformed or too many.
+    pub fn decode_frames(&self) -> Option<Vec<Frame>> {
+        split_frames(&self.replies)
+    }
+}
+
+fn concat_frames(frames: &[EncodedFrame]) -> Bytes {
     frames.concat().concat().into()
 }
 
-fn frames(bytes: &Bytes) -> Option<Vec<Frame>> {
-    let mut left = bytes.clone();
+fn split_frames(bytes: &Bytes) -> Option<Vec<Frame>> {
+    let mut remaining = bytes.clone();
     let mut frames = Vec::new();
-    while !left.is_empty() {
-        let length = peek_length(&left).ok()??;
-        if frames.len() == BATCH_MAX || length > left.len() {
+    while !remaining.is_empty() {
+        let length = peek_length(&remaining).ok()??;
+        if frames.len() == BATCH_MAX || length > remaining.len() {
             return None;
         }
-        frames.push(Frame::parse(&left.split_to(length)).ok()?);
+        frames.push(Frame::parse(&remaining.split_to(length)).ok()?);
     }
     Some(frames)
 }

@@ -1,35 +1,40 @@
-//! Buckets: what a name stands for, and how the nodes agree on it without asking anybody.
+//! Bucket definitions, and how nodes converge on them without coordination.
 //!
-//! Data is never stored under a bucket's name but under a hash of its definition ([`BucketId`]), so that two definitions
-//! that meet under one name cannot mix their data. [`definition`] is what a bucket is, [`properties`] what requests find
-//! there when they do not say it themselves, [`registry`] all the definitions that a node has heard of.
+//! Data is stored under a hash of the bucket's definition ([`BucketId`]) instead of its name, so
+//! two conflicting definitions with the same name never share data. [`definition`] describes a
+//! bucket, [`properties`] holds its request defaults, and [`registry`] is the set of all
+//! definitions known to a node.
 //!
-//! Definitions need no quorum and no log: a registry is joined with any other, in any order. Two that know the same are
-//! the same, byte for byte.
+//! Definitions need neither a quorum nor a log: registries can be merged in any order. Registries
+//! with the same content have identical encodings.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 pub mod definition;
+pub mod min_revision;
 pub mod properties;
 pub mod registry;
-pub mod revision_floor;
 
-/// The kinds of values, as `antientropy` has them.
+/// The value kinds, re-exported from `antientropy`.
 pub use atoll_antientropy::Kind;
-pub use definition::{BadDefinition, Creation, Definition, Name};
-pub use properties::{Alteration, Properties, Property};
-pub use registry::{Entry, Refused, Registry, RegistryError, Unresolved, Version};
-pub use revision_floor::RevisionFloor;
+pub use definition::{BucketName, BucketSpec, Definition, DefinitionError};
+pub use min_revision::MinRevision;
+pub use properties::{BucketProperty, Properties, PropertyUpdate};
+pub use registry::{
+    BucketChangeError, PropertiesVersion, Registry, RegistryEntry, RegistryError,
+    ResolveBucketError,
+};
 
 /// 16 bytes of blake3 over (name, kind, N, generation).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BucketId(pub [u8; 16]);
 
 impl BucketId {
-    /// The id of a definition. `kind` is the word of the kind, `n` the copies kept, `generation` counts re-creations.
-    pub fn of(name: &str, kind: &str, n: u8, generation: u32) -> Self {
+    /// Computes the ID of a definition. `kind` is the name of the kind, `n` is the replication
+    /// factor, and `generation` counts re-creations.
+    pub fn new(name: &str, kind: &str, n: u8, generation: u32) -> Self {
         let mut hash = blake3::Hasher::new_derive_key("atoll 2026 bucket id");
         for part in [name.as_bytes(), kind.as_bytes(), &[n], &generation.to_le_bytes()] {
             hash.update(&u32::try_from(part.len()).expect("names are short").to_le_bytes());
@@ -40,13 +45,14 @@ impl BucketId {
         BucketId(id)
     }
 
-    /// The bucket every cluster has: registers, as many copies as the cluster keeps.
+    /// Returns the ID of the default bucket, which holds registers and has the cluster's
+    /// replication factor.
     pub fn default_bucket(replicas: u8) -> Self {
-        Self::of(DEFAULT_BUCKET, "register", replicas, 0)
+        Self::new(DEFAULT_BUCKET, "register", replicas, 0)
     }
 }
 
-/// Name of the bucket every cluster has.
+/// The name of the bucket that exists in every cluster.
 pub const DEFAULT_BUCKET: &str = "default";
 
 impl fmt::Debug for BucketId {

@@ -1,214 +1,231 @@
-//! What would happen to a request, without doing it: the facts of one node, and what follows from them.
+//! Explains how a request would be executed, without executing it.
 //!
-//! Whoever is asked answers at once from its view, its liveness and its measurements, and sends nothing to the data. What
-//! follows (whether the settings are strict, how many nodes may fail, how long it should take) is worked out by
-//! [`atoll_ring::Tolerance`] and [`atoll_ring::Consistency`] on either side of the wire.
+//! The node replies immediately from its view, failure detector and latency measurements, and does
+//! not contact the replicas. Either side can derive the consequences (whether the quorum is strict,
+//! how many nodes may fail, the expected latency) with [`atoll_ring::Tolerance`] and
+//! [`atoll_ring::Consistency`].
 
 use std::{fmt, marker::PhantomData};
 
-use atoll_ring::{Consistency, NodeId, Owners, Quorum, QuorumRequest, Tolerance, when_enough};
+use atoll_ring::{
+    Consistency, NodeId, PartitionOwners, Quorum, QuorumRequest, Tolerance, quorum_time,
+};
 use bytes::Bytes;
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{Error as _, SeqAccess, Visitor},
 };
 
-/// What would happen to a request about this key?
+/// Requests the execution plan for a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Explain {
+pub struct ExplainRequest {
     /// The key.
     pub key: Bytes,
     /// The settings, as for a get or a write.
     pub quorum: QuorumRequest,
 }
 
-/// What one node knows of a key's place.
+/// The placement of a key, as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Explained {
-    /// Who says so; liveness and times are as seen from there.
+pub struct ExplainReply {
+    /// The responding node. Liveness and latencies are from its perspective.
     pub node: u32,
-    /// The key's place on the ring.
+    /// The key's token on the ring.
     pub token: u64,
-    /// Its partition.
+    /// The key's partition.
     pub partition: u16,
     /// The epoch in which the partition last changed.
     pub changed_in: u64,
-    /// The settings, with what the request left out filled in from the bucket.
+    /// The quorum settings, with the bucket's defaults filled in.
     pub quorum: Quorum,
-    /// Copies that the bucket keeps.
+    /// The bucket's replication factor.
     pub bucket_n: u8,
-    /// The owners that take part, in their order.
+    /// The participating owners, in preference order.
     pub owners: Vec<u32>,
-    /// While the partition moves, the owners that will take part when it has.
+    /// While the partition is moving, the owners that will participate after the move.
     pub joining: Option<Vec<u32>>,
-    /// Who could stand in for owners, the first one first.
+    /// The nodes that can substitute for owners, in preference order.
     pub fallbacks: Vec<u32>,
-    /// All of these, each once; at most [`PLACES_MAX`].
-    #[serde(deserialize_with = "few::<_, _, PLACES_MAX>")]
-    pub places: Vec<Replica>,
+    /// Details of each node listed above, without duplicates; at most [`REPLICAS_MAX`].
+    #[serde(deserialize_with = "bounded_nodes::<_, _, REPLICAS_MAX>")]
+    pub replicas: Vec<ReplicaInfo>,
 }
 
-/// Nodes that may have to do with a key: two owner sets of 16, and the fallbacks that a request asks at most. A line of seven
-/// bytes takes sixteen times as much in memory, so more are not read.
-pub const PLACES_MAX: usize = 64;
+/// The maximum number of nodes involved with one key: two owner sets of 16, plus the fallbacks that
+/// a request may contact. Longer lists are rejected because a 7-byte entry grows 16-fold when
+/// decoded.
+pub const REPLICAS_MAX: usize = 64;
 
-/// A node that has to do with a key.
+/// An owner or fallback of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replica {
-    /// The node.
+pub struct ReplicaInfo {
+    /// The node ID.
     pub node: u32,
-    /// Its zone.
+    /// The node's zone.
     pub zone: String,
-    /// How it is.
-    pub health: Health,
-    /// Smoothed round trip of pings in microseconds; 0 = never measured, or it is the node that answers.
+    /// The node's health.
+    pub health: ReplicaHealth,
+    /// The smoothed ping round-trip time in microseconds; 0 if unmeasured or for the responding
+    /// node.
     pub round_trip_micros: u32,
-    /// From the question for a copy to the answer.
-    pub fetch: Option<Measured>,
-    /// From the sending of a change to its acknowledgement as soon as reads see it.
-    pub written: Option<Measured>,
-    /// From the sending of a change to its acknowledgement when it is fsynced. The answering node's own: its commits.
-    pub durable: Option<Measured>,
+    /// The latency of fetching a record.
+    pub fetch: Option<LatencySummary>,
+    /// The latency of a write that is acknowledged once it is visible to reads.
+    pub written: Option<LatencySummary>,
+    /// The latency of a write that is acknowledged after fsync. For the responding node, its commit
+    /// latency.
+    pub durable: Option<LatencySummary>,
 }
 
-/// How a node is, as another one sees it.
+/// The health of a node, as seen by another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Health {
-    /// It has answered lately.
+pub enum ReplicaHealth {
+    /// The node has responded recently.
     Up,
-    /// It has not been heard yet.
+    /// No message has been received from the node yet.
     Unknown,
-    /// It owes an answer for longer than anybody should wait; asked last.
+    /// A response is overdue. The node is contacted last.
     Silent,
-    /// It has lost data and was not compared with all others yet: it takes writes, and its answers to reads do not count.
-    InDoubt,
-    /// It cannot be reached, and why.
+    /// The node has lost data and has not yet been compared with all other owners. It accepts
+    /// writes, but its read responses do not count.
+    Recovering,
+    /// The node is unreachable for the given reason.
     Down(String),
 }
 
-impl Health {
-    /// The word for people and JSON.
-    pub fn word(&self) -> &'static str {
+impl ReplicaHealth {
+    /// Returns the label used in text and JSON output.
+    pub fn as_str(&self) -> &'static str {
         match self {
-            Health::Up => "up",
-            Health::Unknown => "not heard yet",
-            Health::Silent => "silent",
-            Health::InDoubt => "in doubt",
-            Health::Down(_) => "down",
+            ReplicaHealth::Up => "up",
+            ReplicaHealth::Unknown => "unknown",
+            ReplicaHealth::Silent => "silent",
+            ReplicaHealth::Recovering => "recovering",
+            ReplicaHealth::Down(_) => "down",
         }
     }
 }
 
-/// How long something took lately: upper edges, a quarter too long at most.
+/// Recent latency percentiles. They are histogram upper bounds and overestimate by at most 25%.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Measured {
-    /// Half of the answers came within so many microseconds.
+pub struct LatencySummary {
+    /// The median latency in microseconds.
     pub p50_micros: u32,
-    /// 99 of 100 did.
+    /// The 99th percentile in microseconds.
     pub p99_micros: u32,
-    /// How many answers that is taken from.
+    /// The number of samples.
     pub samples: u32,
 }
 
-/// How long a request should take.
+/// The estimated latency of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Expected {
-    /// If each replica takes as long as half of the time.
+pub struct LatencyEstimate {
+    /// The latency if every replica responds at its median.
     pub p50_micros: u32,
-    /// If each takes as long as in one of a hundred cases.
+    /// The latency if every replica responds at its 99th percentile.
     pub p99_micros: u32,
-    /// Answers of all owners that were measured.
+    /// The total number of samples over all owners.
     pub samples: u32,
 }
 
-impl Explained {
-    /// Whether a read with these settings sees every write acknowledged with the same.
+impl ExplainReply {
+    /// Returns whether a read with these settings sees every write acknowledged with the same
+    /// settings.
     pub fn consistency(&self) -> Consistency {
-        Consistency::of(&self.quorum, &self.quorum)
+        Consistency::for_quorums(&self.quorum, &self.quorum)
     }
 
-    /// How many more nodes may fail, beside those that are down.
+    /// Returns how many nodes may fail in addition to those that are down.
     pub fn tolerance(&self) -> Tolerance {
-        let is_down = |node: NodeId| !self.takes(node.0);
-        let fallbacks = self.fallbacks.iter().filter(|node| self.takes(**node)).count();
-        let (quorum, cannot_tell) = (&self.quorum, |node: NodeId| !self.tells(node.0));
-        self.among_owners(|owners| Tolerance {
-            read: Tolerance::of(owners, quorum, fallbacks, cannot_tell).read,
-            ..Tolerance::of(owners, quorum, fallbacks, is_down)
+        let is_down = |node: NodeId| !self.accepts_writes(node.0);
+        let fallbacks = self.fallbacks.iter().filter(|node| self.accepts_writes(**node)).count();
+        let (quorum, is_unreadable) = (&self.quorum, |node: NodeId| !self.counts_for_reads(node.0));
+        self.with_owners(|owners| Tolerance {
+            read: Tolerance::for_owners(owners, quorum, fallbacks, is_unreadable).read,
+            ..Tolerance::for_owners(owners, quorum, fallbacks, is_down)
         })
     }
 
-    /// How long a read should take that this node coordinates; none if too few owners were measured.
-    pub fn expected_read(&self) -> Option<Expected> {
+    /// Estimates the latency of a read coordinated by this node. Returns `None` if too few owners
+    /// have measurements.
+    pub fn expected_read(&self) -> Option<LatencyEstimate> {
         let r = self.quorum.r();
-        let fetch = |replica: &Replica| replica.fetch.filter(|_| self.tells(replica.node));
-        self.expected(fetch, |time| self.when(r, time))
+        let fetch =
+            |replica: &ReplicaInfo| replica.fetch.filter(|_| self.counts_for_reads(replica.node));
+        self.estimate(fetch, |time| self.quorum_latency(r, time))
     }
 
-    /// How long a write should take that this node coordinates; none if too few owners were measured.
-    pub fn expected_write(&self) -> Option<Expected> {
+    /// Estimates the latency of a write coordinated by this node. Returns `None` if too few owners
+    /// have measurements.
+    pub fn expected_write(&self) -> Option<LatencyEstimate> {
         let (w, dw) = (self.quorum.w(), self.quorum.dw());
         if dw == w {
-            return self.expected(|replica| replica.durable, |time| self.when(w, time));
+            return self.estimate(|replica| replica.durable, |time| self.quorum_latency(w, time));
         }
-        let fast = self.expected(|replica| replica.written, |time| self.when(w, time))?;
+        let fast = self.estimate(|replica| replica.written, |time| self.quorum_latency(w, time))?;
         if dw == 0 {
             return Some(fast);
         }
-        // the fast acknowledgement first, and the fsynced one is asked for behind it
-        let first = self.expected(|replica| replica.written, |time| self.when(dw, time))?;
-        let then = self.expected(|replica| replica.durable, |time| self.when(dw, time))?;
-        Some(Expected {
-            p50_micros: fast.p50_micros.max(first.p50_micros.saturating_add(then.p50_micros)),
-            p99_micros: fast.p99_micros.max(first.p99_micros.saturating_add(then.p99_micros)),
-            samples: fast.samples.min(then.samples),
+        // The durable acknowledgement is requested after the fast one has arrived.
+        let first =
+            self.estimate(|replica| replica.written, |time| self.quorum_latency(dw, time))?;
+        let durable =
+            self.estimate(|replica| replica.durable, |time| self.quorum_latency(dw, time))?;
+        Some(LatencyEstimate {
+            p50_micros: fast.p50_micros.max(first.p50_micros.saturating_add(durable.p50_micros)),
+            p99_micros: fast.p99_micros.max(first.p99_micros.saturating_add(durable.p99_micros)),
+            samples: fast.samples.min(durable.samples),
         })
     }
 
-    /// The replica of that name.
-    pub fn replica(&self, node: u32) -> Option<&Replica> {
-        self.places.iter().find(|replica| replica.node == node)
+    /// Returns the details of the given node.
+    pub fn replica(&self, node: u32) -> Option<&ReplicaInfo> {
+        self.replicas.iter().find(|replica| replica.node == node)
     }
 
-    /// Whether it may acknowledge a write.
-    fn takes(&self, node: u32) -> bool {
+    /// Returns true if the node can acknowledge a write.
+    fn accepts_writes(&self, node: u32) -> bool {
         self.replica(node).is_some_and(|replica| match replica.health {
-            Health::Up | Health::Unknown | Health::Silent | Health::InDoubt => true,
-            Health::Down(_) => false,
+            ReplicaHealth::Up
+            | ReplicaHealth::Unknown
+            | ReplicaHealth::Silent
+            | ReplicaHealth::Recovering => true,
+            ReplicaHealth::Down(_) => false,
         })
     }
 
-    /// Whether its answer to a read would count.
-    fn tells(&self, node: u32) -> bool {
-        let doubts = |replica: &Replica| replica.health == Health::InDoubt;
-        self.takes(node) && !self.replica(node).is_some_and(doubts)
+    /// Returns true if the node's read response would count towards a quorum.
+    fn counts_for_reads(&self, node: u32) -> bool {
+        let is_recovering = |replica: &ReplicaInfo| replica.health == ReplicaHealth::Recovering;
+        self.accepts_writes(node) && !self.replica(node).is_some_and(is_recovering)
     }
 
-    fn among_owners<T>(&self, of: impl FnOnce(Owners<'_>) -> T) -> T {
+    fn with_owners<T>(&self, visit: impl FnOnce(PartitionOwners<'_>) -> T) -> T {
         let ids = |nodes: &[u32]| nodes.iter().copied().map(NodeId).collect::<Vec<NodeId>>();
         let old = ids(&self.owners);
         match self.joining.as_deref().map(ids) {
-            None => of(Owners::One(&old)),
-            Some(new) => of(Owners::Joint { old: &old, new: &new }),
+            None => visit(PartitionOwners::One(&old)),
+            Some(new) => visit(PartitionOwners::Joint { old: &old, new: &new }),
         }
     }
 
-    fn when(&self, needed: u8, time: &dyn Fn(NodeId) -> Option<u32>) -> Option<u32> {
-        self.among_owners(|owners| when_enough(owners, needed, time))
+    fn quorum_latency(&self, needed: u8, time: &dyn Fn(NodeId) -> Option<u32>) -> Option<u32> {
+        self.with_owners(|owners| quorum_time(owners, needed, time))
     }
 
-    /// From the legs of the owners that can be reached.
-    fn expected(
+    /// Estimates a request's latency from the hop latencies of the reachable owners.
+    fn estimate(
         &self,
-        leg: impl Fn(&Replica) -> Option<Measured>,
-        when: impl Fn(&dyn Fn(NodeId) -> Option<u32>) -> Option<u32>,
-    ) -> Option<Expected> {
-        let measured =
-            |node: NodeId| self.replica(node.0).filter(|_| self.takes(node.0)).and_then(&leg);
-        let all = self.among_owners(|owners| owners.all());
-        Some(Expected {
-            p50_micros: when(&|node| measured(node).map(|it| it.p50_micros))?,
-            p99_micros: when(&|node| measured(node).map(|it| it.p99_micros))?,
+        hop: impl Fn(&ReplicaInfo) -> Option<LatencySummary>,
+        combine: impl Fn(&dyn Fn(NodeId) -> Option<u32>) -> Option<u32>,
+    ) -> Option<LatencyEstimate> {
+        let measured = |node: NodeId| {
+            self.replica(node.0).filter(|_| self.accepts_writes(node.0)).and_then(&hop)
+        };
+        let all = self.with_owners(|owners| owners.all());
+        Some(LatencyEstimate {
+            p50_micros: combine(&|node| measured(node).map(|latency| latency.p50_micros))?,
+            p99_micros: combine(&|node| measured(node).map(|latency| latency.p99_micros))?,
             samples: all
                 .into_iter()
                 .filter_map(measured)
@@ -217,22 +234,22 @@ impl Explained {
     }
 }
 
-/// Reads a list that must not be long.
-pub(crate) fn few<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MOST: usize>(
+/// Deserializes a list of at most `MAX` elements.
+pub(crate) fn bounded_nodes<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
     deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
-    struct Few<T, const MOST: usize>(PhantomData<T>);
-    impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for Few<T, MOST> {
+    struct BoundedNodesVisitor<T, const MAX: usize>(PhantomData<T>);
+    impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for BoundedNodesVisitor<T, MAX> {
         type Value = Vec<T>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "a list of at most {MOST} nodes")
+            write!(f, "a list of at most {MAX} nodes")
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Vec<T>, A::Error> {
             let mut all = Vec::new();
             while let Some(entry) = entries.next_element()? {
-                if all.len() == MOST {
+                if all.len() == MAX {
                     return Err(A::Error::invalid_length(all.len() + 1, &self));
                 }
                 all.push(entry);
@@ -240,5 +257,5 @@ pub(crate) fn few<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MOST: us
             Ok(all)
         }
     }
-    deserializer.deserialize_seq(Few::<T, MOST>(PhantomData))
+    deserializer.deserialize_seq(BoundedNodesVisitor::<T, MAX>(PhantomData))
 }

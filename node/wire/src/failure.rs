@@ -1,8 +1,8 @@
-//! Everything that can go wrong, as numbers that never change their meaning.
+//! Error codes. Their numbers never change their meaning.
 //!
-//! A [`Failure`] says three things: what happened ([`ErrorCode`]), what the state is now ([`Effect`]), and who should
-//! act (the text of the code). Numbers are grouped: below 100 the caller should act, from 100 the cluster could not,
-//! from 200 one node is in trouble.
+//! A [`Failure`] reports what happened ([`ErrorCode`]), whether the write was applied
+//! ([`WriteEffect`]), and who should act (the text of the code). Codes below 100 are caller errors,
+//! codes from 100 are cluster-level failures, and codes from 200 are problems on one node.
 
 use std::fmt;
 
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::Receipt;
 
 macro_rules! codes {
-    ($($(#[$doc:meta])* $name:ident = $number:literal, $word:literal;)*) => {
-        /// What happened. The number is what travels.
+    ($($(#[$doc:meta])* $name:ident = $number:literal, $label:literal;)*) => {
+        /// The cause of a failure. It is transmitted as a number.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(into = "u16", from = "u16")]
         pub enum ErrorCode { $($(#[$doc])* $name,)* }
@@ -21,11 +21,11 @@ macro_rules! codes {
             /// All codes this version knows.
             pub const ALL: &[ErrorCode] = &[$(ErrorCode::$name,)*];
 
-            /// The number on the wire.
+            /// Returns the number used on the wire.
             pub fn number(self) -> u16 { match self { $(ErrorCode::$name => $number,)* } }
 
-            /// The word for people and JSON.
-            pub fn word(self) -> &'static str { match self { $(ErrorCode::$name => $word,)* } }
+            /// Returns the label used in text and JSON output.
+            pub fn as_str(self) -> &'static str { match self { $(ErrorCode::$name => $label,)* } }
         }
 
         impl From<u16> for ErrorCode {
@@ -37,7 +37,8 @@ macro_rules! codes {
 }
 
 impl ErrorCode {
-    /// Whether this is what came of the request, by the word of the key itself: not that somebody could not do it.
+    /// Returns true if the code is a definitive result determined by the key's state, as opposed to
+    /// a failure to execute the request.
     pub fn is_outcome(self) -> bool {
         matches!(
             self,
@@ -50,74 +51,77 @@ impl ErrorCode {
 }
 
 codes! {
-    /// The quorum settings contradict each other. Nothing was sent on.
+    /// The quorum settings contradict each other. No replica was contacted.
     BadQuorum = 1, "bad quorum";
     /// The key is empty or over its limit.
     KeyLength = 2, "key length";
     /// The value is over its limit.
     ValueTooLarge = 3, "value too large";
-    /// The context is no context: damaged, or forged.
+    /// The context is corrupt or forged.
     ContextMalformed = 4, "context malformed";
-    /// The context belongs to another key. Using it would erase events it never saw.
+    /// The context belongs to another key. Using it would erase writes that it never observed.
     ContextOtherKey = 5, "context of another key";
-    /// The context was given out by another cluster.
+    /// The context was issued by another cluster.
     ContextOtherCluster = 6, "context of another cluster";
-    /// What is taken away must be named by a context. (Not given out any more: the coordinator reads first.)
+    /// A removal requires a context. No longer returned, because the coordinator reads first.
     ContextNeeded = 7, "context needed";
     /// No such bucket.
     UnknownBucket = 8, "unknown bucket";
     /// The certificate's role may not send this.
     NotPermitted = 9, "not permitted";
-    /// The frame is damaged, of an unknown kind or over its cap.
+    /// The frame is corrupt, of an unknown kind or over its size limit.
     Malformed = 10, "malformed";
     /// The peer belongs to another cluster.
     OtherCluster = 11, "other cluster";
-    /// The key has as many siblings as it may; put with a context to replace them.
+    /// The key has the maximum number of siblings. Put with a context to replace them.
     TooManySiblings = 12, "too many siblings";
-    /// The ring is not changed like this; the text says what to do instead.
+    /// The ring change is invalid. The detail text suggests an alternative.
     RingRejected = 13, "ring change refused";
-    /// The caller was removed from the ring and cannot come back under its id.
+    /// The caller was removed from the ring and cannot rejoin with the same ID.
     Removed = 14, "removed from the ring";
-    /// The bucket holds another kind of value than the operation is for.
+    /// The operation does not apply to the bucket's kind.
     WrongKind = 15, "wrong kind";
-    /// The operation says nothing, lies too deep, names something too long, or bears the number of another one.
+    /// The operation is empty, is nested too deeply, contains a name that is too long, or reuses
+    /// the ID of another operation.
     BadOperation = 18, "bad operation";
-    /// A set or map has as many elements as it may.
+    /// The set or map has the maximum number of elements.
     TooManyElements = 19, "too many elements";
-    /// A counter knows as many sessions as it may.
+    /// The counter has the maximum number of sessions.
     TooManySessions = 20, "too many sessions";
-    /// The counter would leave the numbers there are.
+    /// The counter would overflow.
     CounterOverflow = 21, "counter overflow";
-    /// A maximum is never taken back.
-    KeepsItsValue = 22, "a maximum is never taken back";
-    /// There is nothing that a delete without a context could delete.
-    NothingThere = 23, "nothing there";
-    /// This is no page of that listing.
+    /// The value of a maximum cannot be decreased or deleted.
+    MaxCannotDecrease = 22, "maximum cannot decrease";
+    /// A delete without a context found no value to delete.
+    NothingToDelete = 23, "nothing to delete";
+    /// The page token is not valid for this listing.
     BadPage = 24, "bad page";
-    /// The node may not be broken on purpose: it was started without `--allow-faults`.
+    /// Fault injection is disabled, because the node was started without `--allow-faults`.
     FaultsNotAllowed = 25, "faults not allowed";
-    /// Such faults cannot be borne; the text says which, and why.
+    /// The fault list is invalid. The detail text gives the reason.
     BadFaults = 26, "bad faults";
-    /// That cannot be granted, taken away or revoked; the text says why.
+    /// The grant, removal or revocation is invalid. The detail text gives the reason.
     BadGrant = 27, "bad grant";
-    /// Such a bucket cannot be; the text says which rule it breaks.
+    /// The bucket definition is invalid. The detail text names the violated rule.
     BadBucket = 30, "bad bucket";
-    /// The bucket's name stands for something else already.
+    /// A bucket with this name and a different definition exists.
     BucketExists = 31, "bucket exists";
     /// The bucket was dropped, and its data with it.
     BucketDropped = 32, "bucket dropped";
-    /// There are as many buckets as there may be.
+    /// The bucket limit is reached.
     TooManyBuckets = 33, "too many buckets";
-    /// What was to be so for a change of a strong key is not. The receipt has the revision that is there.
+    /// The condition of a strong write does not hold. The receipt contains the current revision.
     ConditionNotMet = 34, "condition not met";
-    /// The key has seen a greater token than the one that was shown: the lock is somebody else's by now.
+    /// The key has seen a higher fencing token than the request's, so another client has acquired
+    /// the lock.
     TokenTooOld = 36, "token too old";
-    /// Another request needed a key that the transaction held, or it came too late. Nothing was changed; it can be begun again.
+    /// The transaction conflicted with another request or was too late. Nothing was changed, and it
+    /// can be retried.
     TransactionAborted = 37, "transaction aborted";
-    /// The value of a strong key is no number, or the sum would be none of 64 bits.
+    /// The value of the strong key is not a number, or the sum would overflow 64 bits.
     NotANumber = 38, "not a number";
-    /// The revision or log offset is not in the history of the key or log: it was lost by a restore,
-    /// an accepted loss or a dropped bucket, or it was never issued. Resynchronize.
+    /// The revision or log offset is not in the history of the key or log: it was lost by a
+    /// restore, an accepted loss or a dropped bucket, or it was never issued. Resynchronize.
     PositionLost = 40, "position lost";
     /// Log entries after the given offset were trimmed before the reader saw them.
     PositionTrimmed = 41, "position trimmed";
@@ -125,33 +129,35 @@ codes! {
     WriteQuorumNotMet = 100, "write quorum not met";
     /// Fewer owners than needed answered the read in time.
     ReadQuorumNotMet = 101, "read quorum not met";
-    /// No owner of the key can be reached from the asked node.
+    /// The contacted node cannot reach any owner of the key.
     NoOwnerReachable = 102, "no owner reachable";
-    /// The time the request was given was over before it was done.
+    /// The deadline passed before the request completed.
     DeadlinePassed = 103, "deadline passed";
-    /// Queues are full. Try again after the time given.
+    /// Queues are full. Retry after the indicated delay.
     Overloaded = 104, "overloaded";
     /// The request was planned with an older view than the partition's last change.
     StaleView = 105, "stale view";
-    /// The node may keep no more hints for the owner it should stand in for.
+    /// The fallback has reached its limit on hints for the owner.
     HintsFull = 106, "hint store full";
-    /// The node has just started and does not know yet what it may say.
-    Rising = 107, "starting";
-    /// No majority of the voters can be reached: the ring cannot be changed. Data is read and written as ever.
+    /// The node is starting and cannot serve requests yet.
+    Starting = 107, "starting";
+    /// The ring cannot be changed because a majority of the voters is unreachable. Reads and writes
+    /// are unaffected.
     RingFrozen = 108, "ring frozen";
-    /// Nobody who can be reached knows all that the session has seen of this key.
+    /// No reachable replica has all versions of the key that the session has seen.
     SessionNotSatisfied = 109, "session not satisfied";
-    /// So much has happened to the strong key since that its owners cannot say whether this was done.
+    /// The strong key has changed so often since the request that its owners no longer know whether
+    /// it was applied.
     OutcomeForgotten = 110, "outcome forgotten";
-    /// The node's own copy of this key is damaged.
+    /// The node's copy of this key is corrupt.
     Corrupt = 200, "corrupt";
     /// The node accepts no writes.
     ReadOnly = 201, "read-only";
     /// The node is stopping.
     Stopping = 202, "stopping";
-    /// The node's clock is too far from the others' for writes that go by time.
-    ClockOff = 204, "clock off";
-    /// Our own mistake.
+    /// The node's clock skew is too large for timestamp-based writes.
+    ClockSkew = 204, "clock skew";
+    /// An internal error, which indicates a bug.
     Internal = 203, "internal error";
 }
 
@@ -163,27 +169,28 @@ impl From<ErrorCode> for u16 {
 
 impl fmt::Display for ErrorCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
-/// What a failed write has left behind. `NotApplied` is never wrong.
+/// The effect of a failed write. `NotApplied` is reported only when it is certain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Effect {
-    /// No replica has taken a step.
+pub enum WriteEffect {
+    /// No replica has applied the write.
     NotApplied,
-    /// So many replicas have it fsynced; it **may become visible** and spread.
+    /// The given number of replicas have fsynced the write. It **may become visible** and
+    /// propagate.
     Applied(u8),
     /// It may have been applied, or may still be.
     Unknown,
 }
 
-impl fmt::Display for Effect {
+impl fmt::Display for WriteEffect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Effect::NotApplied => write!(f, "not applied"),
-            Effect::Applied(k) => write!(f, "applied on {k}"),
-            Effect::Unknown => write!(f, "unknown"),
+            WriteEffect::NotApplied => write!(f, "not applied"),
+            WriteEffect::Applied(k) => write!(f, "applied on {k}"),
+            WriteEffect::Unknown => write!(f, "unknown"),
         }
     }
 }
@@ -191,29 +198,29 @@ impl fmt::Display for Effect {
 /// A request that did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// What happened.
+    /// The cause.
     pub code: ErrorCode,
-    /// What the state is now. Reads are `NotApplied`.
-    pub effect: Effect,
-    /// How many answers came in time.
-    pub got: u8,
-    /// How many were needed.
+    /// Whether the write was applied. Always `NotApplied` for reads.
+    pub effect: WriteEffect,
+    /// The number of responses received in time.
+    pub received: u8,
+    /// The number of responses required.
     pub needed: u8,
-    /// Try again after so many milliseconds; 0 = the same request will fail the same way.
+    /// The delay in milliseconds before a retry; 0 if a retry would fail in the same way.
     pub retry_after_ms: u32,
-    /// One sentence for people: the numbers, and what to do.
+    /// A human-readable sentence with the relevant numbers and the next step.
     pub detail: String,
-    /// Who answered what, as far as it came.
+    /// The replica responses received before the failure.
     pub receipt: Option<Box<Receipt>>,
 }
 
 impl Failure {
-    /// A refusal before anything was done.
+    /// Creates a failure for a request that was rejected without any effect.
     pub fn refused(code: ErrorCode, detail: impl Into<String>) -> Self {
         Failure {
             code,
-            effect: Effect::NotApplied,
-            got: 0,
+            effect: WriteEffect::NotApplied,
+            received: 0,
             needed: 0,
             retry_after_ms: 0,
             detail: detail.into(),

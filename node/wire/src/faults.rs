@@ -1,36 +1,38 @@
-//! What shall go wrong on a node that may be broken on purpose.
+//! Fault injection settings for a node that runs with faults enabled.
 //!
-//! A [`FaultList`] is the whole of it: one document per node, which the node keeps as `faults.toml` in its data directory
-//! and obeys as long as it stands there. An operator gives it another with [`FaultsRequest`]; the answer means that the new
-//! one is in force. The same type is the file, the message, and what the launcher of a testnet changes.
+//! A [`FaultList`] describes all faults of one node. The node stores it as `faults.toml` in its
+//! data directory and applies it for as long as the file exists. An operator replaces it with a
+//! [`FaultsRequest`], and the reply confirms that the new list is in effect. The file, the message
+//! and the testnet launcher all use this type.
 //!
 //! ```toml
-//! seed = 7                          # chance below comes from it: the same seed, the same fates
-//! free_bytes = 1000000              # so many bytes are free, whatever the file system says
-//! hold = ["copy", "page"]           # moves wait at these steps
+//! seed = 7                          # seeds the random decisions below, for reproducibility
+//! free_bytes = 1000000              # overrides the free space reported by the file system
+//! hold = ["copy", "page"]           # partition moves pause at these steps
 //!
-//! [[links]]                         # what this node sends to that one; the other way is that one's own document
+//! [[links]]                         # outbound traffic only; the peer's list covers the reverse
 //! peer = 2
-//! name = "slow"                     # who put it here; shown, and no more
-//! cut = true                        # nothing arrives
-//! drop = 0.05                       # as a chance, from just above 0 to 1
+//! name = "slow"                     # label, for display only
+//! cut = true                        # drop all datagrams
+//! drop = 0.05                       # probability, greater than 0 and at most 1
 //! delay_ms = 40
-//! jitter_ms = 10                    # so much more or less, evenly; not more than the delay
+//! jitter_ms = 10                    # uniform variation of the delay, at most delay_ms
 //! duplicate = 0.01
-//! reorder = 0.01                    # overtaken by what comes behind it
-//! bandwidth_bits = 1000000          # each second
+//! reorder = 0.01                    # probability of delivery after later datagrams
+//! bandwidth_bits = 1000000          # per second
 //! when = { from_ms = 1790000000000, until_ms = 1790000030000, every_ms = 60000 }
 //!
 //! [disk]
-//! slow_ms = 20                      # each sync takes so much longer
+//! slow_ms = 20                      # added to each sync
 //!
 //! [clock]
 //! ahead_ms = 3600000                # negative: behind
 //! ```
 //!
-//! Several faults of one link add up. Each fault has a `when` (`free_bytes_when` for free space); without one it lasts
-//! until it is taken out. Times are milliseconds since 1970 by the node's true clock, whatever a fault says of it, and the
-//! node keeps them by itself: a fault ends though nobody watches.
+//! Several faults on one link are cumulative. Each fault can have a `when` window
+//! (`free_bytes_when` for free space). Without one, it lasts until it is removed. Times are
+//! milliseconds since 1970 on the node's real clock, ignoring any clock fault. The node starts and
+//! ends faults on its own.
 
 use std::fmt;
 
@@ -42,126 +44,128 @@ use crate::limits::{
     FAULT_TIME_MS_MAX,
 };
 
-/// What shall go wrong on one node. The default is nothing.
+/// The faults to inject on one node. The default is none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FaultList {
-    /// Where chance comes from. The same for every link, and yet each link has fates of its own.
+    /// The random seed. It is shared by all links, but each link gets its own random sequence.
     #[serde(default)]
     pub seed: u32,
-    /// So many bytes are free for the store, whatever the file system says.
+    /// Overrides the free disk space that the file system reports, in bytes.
     #[serde(default)]
     pub free_bytes: Option<u64>,
-    /// When that is so.
+    /// The time window for `free_bytes`.
     #[serde(default)]
-    pub free_bytes_when: Option<When>,
-    /// Where moves of partitions wait.
+    pub free_bytes_when: Option<FaultWindow>,
+    /// The steps at which partition moves pause.
     #[serde(default, deserialize_with = "bounded_list::<_, _, HOLD_MAX>")]
-    pub hold: Vec<Step>,
-    /// What happens to datagrams that this node sends to others.
+    pub hold: Vec<MoveStep>,
+    /// Faults on datagrams that this node sends.
     #[serde(default, deserialize_with = "bounded_list::<_, _, FAULT_LINKS_MAX>")]
     pub links: Vec<LinkFault>,
-    /// What the disk does.
+    /// The disk fault.
     #[serde(default)]
     pub disk: Option<DiskFault>,
-    /// What the clock shows.
+    /// The clock fault.
     #[serde(default)]
     pub clock: Option<ClockFault>,
 }
 
-/// What happens to datagrams on their way to one other node.
+/// Faults on the datagrams sent to one peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkFault {
-    /// The other node.
+    /// The destination node.
     pub peer: NodeId,
-    /// Who put it here, for people and for whoever takes it out again.
+    /// A label that identifies the fault for display and removal.
     #[serde(default)]
     pub name: String,
-    /// Nothing arrives.
+    /// Drops all datagrams.
     #[serde(default)]
     pub cut: bool,
-    /// Lost with this chance.
+    /// The probability that a datagram is dropped.
     #[serde(default)]
-    pub drop: Option<SeededRng>,
-    /// Arrives so much later.
+    pub drop: Option<Probability>,
+    /// The added delay in milliseconds.
     #[serde(default)]
     pub delay_ms: Option<u32>,
-    /// The delay differs by up to so much, either way, evenly. The order is kept.
+    /// The maximum variation of the delay in either direction, uniformly distributed. Order is
+    /// preserved.
     #[serde(default)]
     pub jitter_ms: Option<u32>,
-    /// Arrives twice with this chance.
+    /// The probability that a datagram is delivered twice.
     #[serde(default)]
-    pub duplicate: Option<SeededRng>,
-    /// Let overtake by others with this chance.
+    pub duplicate: Option<Probability>,
+    /// The probability that a datagram is delivered after later ones.
     #[serde(default)]
-    pub reorder: Option<SeededRng>,
-    /// So many bits pass each second; what waits too long for its turn is lost.
+    pub reorder: Option<Probability>,
+    /// The bandwidth limit in bits per second. Datagrams that are queued for too long are dropped.
     #[serde(default)]
     pub bandwidth_bits: Option<u64>,
-    /// When that is so.
+    /// The time window of the fault.
     #[serde(default)]
-    pub when: Option<When>,
+    pub when: Option<FaultWindow>,
 }
 
-/// What the disk does.
+/// A slow disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DiskFault {
-    /// Each sync takes so much longer.
+    /// The delay added to each sync, in milliseconds.
     pub slow_ms: u32,
-    /// When that is so.
+    /// The time window of the fault.
     #[serde(default)]
-    pub when: Option<When>,
+    pub when: Option<FaultWindow>,
 }
 
-/// What the clock shows.
+/// A skewed clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClockFault {
-    /// So much more than the time that it is.
+    /// The offset from real time in milliseconds; negative if the clock is behind.
     pub ahead_ms: i64,
-    /// When that is so.
+    /// The time window of the fault.
     #[serde(default)]
-    pub when: Option<When>,
+    pub when: Option<FaultWindow>,
 }
 
-/// Where a node can be made to wait while partitions move.
+/// A step at which a partition move can be paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Step {
-    /// Before the first page of a partition is asked for.
+pub enum MoveStep {
+    /// Before the first page of a partition is requested.
     Copy,
     /// Before each page.
     Page,
-    /// When a partition is copied, before it says so.
+    /// After a partition is copied, before completion is reported.
     Done,
-    /// Before each page of rows that are handed over to an owner.
+    /// Before each page of rows that is handed off to an owner.
     Clean,
 }
 
-impl Step {
-    /// All of them.
-    pub const ALL: [Step; 4] = [Step::Copy, Step::Page, Step::Done, Step::Clean];
+impl MoveStep {
+    /// All steps.
+    pub const ALL: [MoveStep; 4] =
+        [MoveStep::Copy, MoveStep::Page, MoveStep::Done, MoveStep::Clean];
 }
 
-/// From when until when, in milliseconds since 1970; and perhaps again and again.
+/// The time window of a fault, optionally recurring. Times are milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct When {
-    /// It begins.
+pub struct FaultWindow {
+    /// The start time.
     pub from_ms: u64,
-    /// It ends; none = it lasts.
+    /// The end time; `None` if the fault does not end.
     #[serde(default)]
     pub until_ms: Option<u64>,
-    /// So long after each beginning it begins anew, and lasts as long as the first time.
+    /// The period with which the window repeats.
     #[serde(default)]
     pub every_ms: Option<u64>,
 }
 
-impl When {
-    /// Whether it is so at a moment.
-    pub fn is_at(&self, now_ms: u64) -> bool {
+impl FaultWindow {
+    /// Returns true if the window is active at `now_ms`.
+    pub fn is_active_at(&self, now_ms: u64) -> bool {
         let Some(since) = now_ms.checked_sub(self.from_ms) else { return false };
         match (self.until_ms, self.every_ms) {
             (None, _) => true,
@@ -172,147 +176,157 @@ impl When {
         }
     }
 
-    /// When it changes next after a moment: begins, ends, or begins anew; none = never again.
-    pub fn changes_after(&self, now_ms: u64) -> Option<u64> {
+    /// Returns the next time after `now_ms` at which the window opens or closes, if any.
+    pub fn next_change_after(&self, now_ms: u64) -> Option<u64> {
         let Some(since) = now_ms.checked_sub(self.from_ms) else { return Some(self.from_ms) };
-        let lasts = self.until_ms?.saturating_sub(self.from_ms);
+        let duration = self.until_ms?.saturating_sub(self.from_ms);
         match self.every_ms {
             None => self.until_ms.filter(|until| *until > now_ms),
             Some(every) => {
-                let into = since.checked_rem(every)?;
-                let left = if into < lasts { lasts - into } else { every - into };
-                now_ms.checked_add(left)
+                let offset = since.checked_rem(every)?;
+                let remaining = if offset < duration { duration - offset } else { every - offset };
+                now_ms.checked_add(remaining)
             }
         }
     }
 }
 
-/// Whether something without a `when`, or with this one, is so at a moment.
-fn is_so(when: Option<When>, now_ms: u64) -> bool {
-    when.is_none_or(|when| when.is_at(now_ms))
+/// Returns true if a fault with this optional window is active at `now_ms`.
+fn is_active(when: Option<FaultWindow>, now_ms: u64) -> bool {
+    when.is_none_or(|when| when.is_active_at(now_ms))
 }
 
-/// A chance in millionths, from one of them to all.
+/// A nonzero probability in millionths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "f64", into = "f64")]
-pub struct SeededRng(u32);
+pub struct Probability(u32);
 
-impl SeededRng {
-    /// So many out of a million; none if that is no chance at all, or more than certain.
-    pub fn of_million(millionths: u32) -> Option<SeededRng> {
-        (1..=MILLION).contains(&millionths).then_some(SeededRng(millionths))
+impl Probability {
+    /// Creates a probability from millionths. Returns `None` for 0 or more than one million.
+    pub fn from_millionths(millionths: u32) -> Option<Probability> {
+        (1..=MILLION).contains(&millionths).then_some(Probability(millionths))
     }
 
-    /// How many out of a million.
+    /// Returns the probability in millionths.
     pub fn millionths(self) -> u32 {
         self.0
     }
 }
 
-impl From<SeededRng> for f64 {
-    fn from(chance: SeededRng) -> f64 {
-        f64::from(chance.0) / f64::from(MILLION)
+impl From<Probability> for f64 {
+    fn from(probability: Probability) -> f64 {
+        f64::from(probability.0) / f64::from(MILLION)
     }
 }
 
-impl TryFrom<f64> for SeededRng {
-    type Error = NoChance;
+impl TryFrom<f64> for Probability {
+    type Error = InvalidProbability;
 
-    fn try_from(number: f64) -> Result<SeededRng, NoChance> {
+    fn try_from(number: f64) -> Result<Probability, InvalidProbability> {
         let millionths = (number * f64::from(MILLION)).round();
         if (1.0..=f64::from(MILLION)).contains(&millionths) {
             #[expect(
                 clippy::cast_possible_truncation,
                 clippy::cast_sign_loss,
-                reason = "a whole number from 1 to a million"
+                reason = "an integer from 1 to one million"
             )]
-            return Ok(SeededRng(millionths as u32));
+            return Ok(Probability(millionths as u32));
         }
-        Err(NoChance)
+        Err(InvalidProbability)
     }
 }
 
-impl fmt::Display for SeededRng {
+impl fmt::Display for Probability {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&format!("{} %", f64::from(self.0) / 10_000.0))
     }
 }
 
-/// A number that is no chance.
+/// The error for a number that is not a valid probability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a chance is more than 0 and at most 1, in millionths")]
-pub struct NoChance;
+#[error("a probability must be between 0.000001 and 1")]
+pub struct InvalidProbability;
 
-/// Why a list of faults is none. Nothing of it is obeyed.
+/// The reason why a fault list is invalid. No part of an invalid list is applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FaultListError {
-    /// The text is not what a list looks like.
+    /// The TOML text cannot be parsed as a fault list.
     #[error("{0}")]
     Text(String),
     /// A link without a fault.
-    #[error("the link to {0} has no fault: leave it out, or say what happens there")]
+    #[error("the link to {0} has no fault; remove the entry or specify a fault")]
     Idle(NodeId),
-    /// Too long a delay.
-    #[error("a delay of {0} ms: at most {FAULT_DELAY_MS_MAX}; use cut for a link that is gone")]
+    /// The delay is too long.
+    #[error(
+        "invalid delay of {0} ms: at most {FAULT_DELAY_MS_MAX} is allowed; use cut to \
+             disconnect a link"
+    )]
     Delay(u32),
-    /// Jitter that would take more away than there is.
-    #[error("a jitter of {jitter_ms} ms needs a delay of at least as much, and it is {delay_ms}")]
+    /// The jitter exceeds the delay.
+    #[error("a jitter of {jitter_ms} ms exceeds the delay of {delay_ms} ms")]
     Jitter {
         /// The jitter.
         jitter_ms: u32,
         /// The delay.
         delay_ms: u32,
     },
-    /// Not a bandwidth.
+    /// The bandwidth is out of range.
     #[error(
-        "a bandwidth of {0} bits a second: {BANDWIDTH_BITS_MIN} to {BANDWIDTH_BITS_MAX}; use cut for none"
+        "invalid bandwidth of {0} bit/s: must be {BANDWIDTH_BITS_MIN} to \
+             {BANDWIDTH_BITS_MAX}; use cut to disconnect a link"
     )]
     Bandwidth(u64),
-    /// Too long a name.
+    /// The name is too long or contains invalid characters.
     #[error(
-        "the fault's name {0:?}: at most {FAULT_NAME_BYTES_MAX} small letters, digits and hyphens"
+        "invalid fault name {0:?}: use at most {FAULT_NAME_BYTES_MAX} lowercase letters, \
+             digits and hyphens"
     )]
     Name(String),
-    /// An end at or before the beginning, or a repetition that begins before that.
+    /// The window is empty, or it repeats before it has ended.
     #[error(
-        "a fault from {} until {:?}, every {:?} ms: it must end after it begins, and begin anew after it has ended",
+        "invalid fault window from {} until {:?}, every {:?} ms: it must end after it \
+             starts, and repeat only after it has ended",
         .0.from_ms, .0.until_ms, .0.every_ms
     )]
-    When(When),
-    /// A time for something that is not there.
-    #[error("free_bytes_when without free_bytes")]
+    Window(FaultWindow),
+    /// `free_bytes_when` is set without `free_bytes`.
+    #[error("free_bytes_when is set without free_bytes")]
     FreeBytesWhen,
-    /// A number that no file holds.
-    #[error("free_bytes = {0}: at most {FREE_BYTES_MAX}")]
+    /// `free_bytes` exceeds the range of a TOML integer.
+    #[error("invalid free_bytes = {0}: at most {FREE_BYTES_MAX} is allowed")]
     FreeBytes(u64),
-    /// Not how slow a disk may be.
-    #[error("a disk slower by {0} ms: 1 to {FAULT_DELAY_MS_MAX}")]
+    /// The disk delay is out of range.
+    #[error("invalid disk delay of {0} ms: must be 1 to {FAULT_DELAY_MS_MAX}")]
     Slow(u32),
-    /// Not how far a clock may be off.
-    #[error("a clock ahead by {0} ms: not 0, and at most {FAULT_CLOCK_MS_MAX} either way")]
+    /// The clock offset is out of range.
+    #[error(
+        "invalid clock offset of {0} ms: must be nonzero and at most {FAULT_CLOCK_MS_MAX} \
+             in either direction"
+    )]
     Clock(i64),
 }
 
-/// What is so at one moment: the list without its times.
+/// The faults that are active at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct InForce {
-    /// So many bytes are free.
+pub struct EffectiveFaults {
+    /// The simulated free disk space in bytes.
     pub free_bytes: Option<u64>,
-    /// Where moves wait.
-    pub hold: Vec<Step>,
-    /// What happens on links.
+    /// The steps at which partition moves pause.
+    pub hold: Vec<MoveStep>,
+    /// The active link faults.
     pub links: Vec<LinkFault>,
-    /// Each sync takes so much longer.
+    /// The delay added to each sync, in milliseconds.
     pub slow_ms: Option<u32>,
-    /// The clock shows so much more.
+    /// The clock offset in milliseconds.
     pub clock_ahead_ms: Option<i64>,
 }
 
 impl FaultList {
-    /// Reads it as it is written in a file. An empty text commands nothing.
+    /// Parses a fault list from TOML. Empty text means no faults.
     ///
     /// # Errors
-    /// See [`FaultListError`]. What is not understood is an error: silence would look like a node that bore it.
+    /// See [`FaultListError`]. Unknown fields are errors, because an ignored fault would look as if
+    /// the node had tolerated it.
     pub fn parse(text: &str) -> Result<FaultList, FaultListError> {
         let list: FaultList =
             toml::from_str(text).map_err(|error| FaultListError::Text(error.to_string()))?;
@@ -320,15 +334,15 @@ impl FaultList {
         Ok(list)
     }
 
-    /// As it is written in a file.
+    /// Serializes the list as TOML.
     ///
     /// # Panics
-    /// If it does not stand up to [`FaultList::check`].
-    pub fn text(&self) -> String {
-        toml::to_string(self).expect("plain data, with numbers that were checked")
+    /// May panic if the list does not pass [`FaultList::check`].
+    pub fn to_toml(&self) -> String {
+        toml::to_string(self).expect("a validated fault list is serializable")
     }
 
-    /// Whether it can be obeyed, by any node.
+    /// Validates the list, independently of any particular node.
     ///
     /// # Errors
     /// See [`FaultListError`].
@@ -338,31 +352,31 @@ impl FaultList {
             (Some(bytes), _) if bytes > FREE_BYTES_MAX => {
                 return Err(FaultListError::FreeBytes(bytes));
             }
-            (_, when) => check_when(when)?,
+            (_, when) => check_window(when)?,
         }
         self.links.iter().try_for_each(LinkFault::check)?;
         if let Some(DiskFault { slow_ms, when }) = self.disk {
             if !(1..=FAULT_DELAY_MS_MAX).contains(&slow_ms) {
                 return Err(FaultListError::Slow(slow_ms));
             }
-            check_when(when)?;
+            check_window(when)?;
         }
         if let Some(ClockFault { ahead_ms, when }) = self.clock {
             if ahead_ms == 0 || ahead_ms.unsigned_abs() > FAULT_CLOCK_MS_MAX {
                 return Err(FaultListError::Clock(ahead_ms));
             }
-            check_when(when)?;
+            check_window(when)?;
         }
         Ok(())
     }
 
-    /// What of it is so at a moment.
-    pub fn at(&self, now_ms: u64) -> InForce {
-        let links = self.links.iter().filter(|link| is_so(link.when, now_ms));
-        let disk = self.disk.as_ref().filter(|disk| is_so(disk.when, now_ms));
-        let clock = self.clock.as_ref().filter(|clock| is_so(clock.when, now_ms));
-        InForce {
-            free_bytes: self.free_bytes.filter(|_| is_so(self.free_bytes_when, now_ms)),
+    /// Returns the faults that are active at `now_ms`.
+    pub fn active_at(&self, now_ms: u64) -> EffectiveFaults {
+        let links = self.links.iter().filter(|link| is_active(link.when, now_ms));
+        let disk = self.disk.as_ref().filter(|disk| is_active(disk.when, now_ms));
+        let clock = self.clock.as_ref().filter(|clock| is_active(clock.when, now_ms));
+        EffectiveFaults {
+            free_bytes: self.free_bytes.filter(|_| is_active(self.free_bytes_when, now_ms)),
             hold: self.hold.clone(),
             links: links.cloned().collect(),
             slow_ms: disk.map(|disk| disk.slow_ms),
@@ -372,8 +386,8 @@ impl FaultList {
 }
 
 impl LinkFault {
-    /// No fault yet: a link for struct update.
-    pub fn to(peer: NodeId, name: &str) -> LinkFault {
+    /// Creates an entry for `peer` with no faults, as a base for struct update syntax.
+    pub fn new(peer: NodeId, name: &str) -> LinkFault {
         LinkFault {
             peer,
             name: name.to_owned(),
@@ -389,7 +403,7 @@ impl LinkFault {
     }
 
     fn check(&self) -> Result<(), FaultListError> {
-        let idle = LinkFault { when: self.when, ..LinkFault::to(self.peer, &self.name) };
+        let idle = LinkFault { when: self.when, ..LinkFault::new(self.peer, &self.name) };
         if *self == idle {
             return Err(FaultListError::Idle(self.peer));
         }
@@ -413,52 +427,53 @@ impl LinkFault {
             }
             Some(_) | None => {}
         }
-        check_when(self.when)
+        check_window(self.when)
     }
 }
 
-fn check_when(when: Option<When>) -> Result<(), FaultListError> {
+fn check_window(when: Option<FaultWindow>) -> Result<(), FaultListError> {
     let Some(when) = when else { return Ok(()) };
     let times = [Some(when.from_ms), when.until_ms, when.every_ms];
     let fits = times.into_iter().flatten().all(|ms| ms <= FAULT_TIME_MS_MAX);
-    let lasts = when.until_ms.map(|until| until.saturating_sub(when.from_ms));
-    let is_good = match (lasts, when.every_ms) {
+    let duration = when.until_ms.map(|until| until.saturating_sub(when.from_ms));
+    let is_valid = match (duration, when.every_ms) {
         (None, None) => true,
         (None, Some(_)) => false,
-        (Some(lasts), None) => lasts > 0,
-        (Some(lasts), Some(every)) => lasts > 0 && every > lasts,
+        (Some(duration), None) => duration > 0,
+        (Some(duration), Some(every)) => duration > 0 && every > duration,
     };
-    if fits && is_good { Ok(()) } else { Err(FaultListError::When(when)) }
+    if fits && is_valid { Ok(()) } else { Err(FaultListError::Window(when)) }
 }
 
-/// Asks what goes wrong on a node, or commands it. Answered when it is in force, and kept over restarts.
+/// Queries or replaces a node's fault list. The reply is sent once the list is in effect. The list
+/// persists across restarts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultsRequest {
-    /// What shall go wrong from now on, instead of all that did; none = as it is.
+    /// The list that replaces the current one; `None` only queries.
     pub list: Option<Box<FaultList>>,
 }
 
-/// What goes wrong on a node.
+/// The fault list of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultsReport {
-    /// What it was commanded.
+    /// The current list.
     pub list: FaultList,
-    /// The time by which the node takes what is so now, milliseconds since 1970: its true clock.
+    /// The node's real clock, which determines the active faults, in milliseconds since 1970.
     pub wall_ms: u64,
 }
 
 const MILLION: u32 = 1_000_000;
 
-/// A bit slower than the slowest line that anybody would wait for.
+/// The minimum bandwidth, slightly below that of any usable link.
 const BANDWIDTH_BITS_MIN: u64 = 1_000;
 
-/// More than a machine sends.
+/// The maximum bandwidth, above what one machine can send.
 const BANDWIDTH_BITS_MAX: u64 = 1_000_000_000_000;
 
-/// The largest number that a file holds.
+/// The largest TOML integer.
 const FREE_BYTES_MAX: u64 = i64::MAX as u64;
 
-/// Each step once, and some mercy for whoever writes one twice.
+/// The maximum length of `hold`: every step, with an allowance for duplicates.
 const HOLD_MAX: usize = 16;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The envelope of bytes around a message.
+//! The framing format of messages.
 //!
 //! ```text
 //!  0        4    5     6       8            16      18            18+h
@@ -8,19 +8,20 @@
 //!  +--------+----+-----+-------+------------+-------+-------------+------------+
 //! ```
 //!
-//! All numbers are little endian. `length` counts what follows it and is checked against the cap of the kind
-//! ([`Kind::frame_bytes_max`]) before anything is allocated. The header of a request is the envelope, with its length, and the
-//! body, which takes the rest; of a reply the epoch and the body. Each may grow at its end (`parts.rs`). The tail is a slice of
-//! the received bytes, never a copy.
+//! All numbers are little endian. `length` counts the bytes after it and is checked against the
+//! limit for the kind ([`MessageKind::frame_bytes_max`]) before any allocation. A request header
+//! consists of the length-prefixed envelope followed by the body. A reply header has the epoch
+//! instead of the envelope. Both parts may gain trailing fields (`parts.rs`). The tail is a slice
+//! of the received bytes and is never copied.
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{Kind, limits::HEADER_BYTES_MAX, parts};
+use crate::{MessageKind, limits::HEADER_BYTES_MAX, parts};
 
 pub use crate::messages::{encode_reply, encode_request};
 
-/// Bytes before the header, the length word included.
+/// The number of bytes before the header, including the length field.
 pub const FIXED_BYTES: usize = 18;
 
 const VERSION: u8 = 1;
@@ -28,80 +29,81 @@ pub(crate) const FLAG_REPLY: u16 = 1;
 pub(crate) const FLAG_FAILED: u16 = 2;
 const FLAGS_KNOWN: u16 = FLAG_REPLY | FLAG_FAILED;
 
-impl Kind {
-    /// Most bytes a frame of this kind may have behind its length word.
+impl MessageKind {
+    /// Returns the maximum size of a frame of this kind, excluding the length field.
     pub fn frame_bytes_max(self, reply: bool) -> usize {
         FIXED_BYTES - 4 + HEADER_BYTES_MAX + self.tail_bytes_max(reply)
     }
 }
 
-/// Why bytes are no frame, or a frame no message.
+/// An error from encoding or decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// Shorter than its own parts.
-    #[error("frame is cut short")]
+    /// The frame is shorter than its length fields require.
+    #[error("frame is truncated")]
     Short,
-    /// Of a protocol version we do not speak.
+    /// The frame version is unsupported.
     #[error("unknown frame version {0}")]
     Version(u8),
-    /// Of a kind we do not know.
+    /// The message kind is unknown.
     #[error("unknown frame kind {0}")]
     Kind(u8),
-    /// Flags we do not know.
+    /// The frame has unknown flags.
     #[error("unknown frame flags {0:#x}")]
     Flags(u16),
-    /// Longer than its kind may be.
-    #[error("frame of {length} bytes is over the cap of {cap}")]
+    /// The frame exceeds the size limit for its kind.
+    #[error("frame of {length} bytes exceeds the limit of {cap}")]
     TooLong {
-        /// What the length word said.
+        /// The declared length.
         length: usize,
-        /// What its kind may have.
+        /// The limit for the kind.
         cap: usize,
     },
-    /// The header does not decode to what the kind says.
+    /// The header cannot be decoded as a message of the frame's kind.
     #[error("malformed header")]
     Header,
-    /// A reply where a request belongs, or the other way round.
-    #[error("wrong direction")]
+    /// A reply was found where a request was expected, or vice versa.
+    #[error("unexpected frame direction (request or reply)")]
     Direction,
-    /// The other side is of an older version that does not know this kind. Nothing was sent.
+    /// The peer runs an older version that does not support this kind. Nothing was sent.
     #[error(
-        "the other side does not know {kind:?} requests yet: it speaks protocol {speaks}, and they came with {since}; update it"
+        "the peer does not support {kind:?} requests: it uses protocol {peer_protocol}, and \
+             they require {since}; upgrade the peer"
     )]
     TooNew {
-        /// What was to be sent.
-        kind: Kind,
-        /// The first protocol that has it.
+        /// The kind of the request.
+        kind: MessageKind,
+        /// The first protocol version that supports it.
         since: u16,
-        /// That of the other side.
-        speaks: u16,
+        /// The peer's protocol version.
+        peer_protocol: u16,
     },
 }
 
-/// A frame taken apart, its header still encoded.
+/// A parsed frame whose header is not yet decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// What it is about.
-    pub kind: Kind,
-    /// Whether it answers.
+    /// The message kind.
+    pub kind: MessageKind,
+    /// True for a reply.
     pub reply: bool,
     pub(crate) failed: bool,
-    /// Which request of the connection.
+    /// The request ID, unique within the connection.
     pub id: u64,
     header: Bytes,
     pub(crate) tail: Bytes,
 }
 
-/// The length and kind at the head of a stream of bytes: enough to decide whether to go on reading.
+/// Validates the start of a frame and returns its total length, including the length field.
 ///
-/// `None` = more bytes are needed. The length is of the whole frame, its own word included.
+/// Returns `None` if more bytes are needed.
 pub fn peek_length(bytes: &[u8]) -> Result<Option<usize>, FrameError> {
     let Some(head) = bytes.get(..8) else { return Ok(None) };
     let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
     if head[4] != VERSION {
         return Err(FrameError::Version(head[4]));
     }
-    let kind = Kind::from_number(head[5]).ok_or(FrameError::Kind(head[5]))?;
+    let kind = MessageKind::from_number(head[5]).ok_or(FrameError::Kind(head[5]))?;
     let flags = u16::from_le_bytes([head[6], head[7]]);
     if flags & !FLAGS_KNOWN != 0 {
         return Err(FrameError::Flags(flags));
@@ -116,30 +118,30 @@ pub fn peek_length(bytes: &[u8]) -> Result<Option<usize>, FrameError> {
     Ok(Some(length + 4))
 }
 
-/// What the fixed bytes at the beginning of a frame say: enough to refuse it, or to make room for it, before the rest is
-/// read.
+/// The fixed-size prefix of a frame. It is enough to reject the frame or reserve memory for it
+/// before the rest is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
-    /// What it is about.
-    pub kind: Kind,
-    /// Whether it answers.
+pub struct FramePrefix {
+    /// The message kind.
+    pub kind: MessageKind,
+    /// True for a reply.
     pub reply: bool,
-    /// Which request of the connection.
+    /// The request ID, unique within the connection.
     pub id: u64,
-    /// Bytes of the whole frame, its length word included; within the cap of its kind.
+    /// The total frame size, including the length field. It is within the limit for the kind.
     pub length: usize,
 }
 
-impl Head {
-    /// Reads the head; `None` = more bytes are needed, [`FIXED_BYTES`] in all.
+impl FramePrefix {
+    /// Parses the prefix. Returns `None` if fewer than [`FIXED_BYTES`] bytes are available.
     ///
     /// # Errors
-    /// As [`peek_length`], which needs fewer bytes.
-    pub fn peek(bytes: &[u8]) -> Result<Option<Head>, FrameError> {
+    /// The same as [`peek_length`], which needs fewer bytes.
+    pub fn peek(bytes: &[u8]) -> Result<Option<FramePrefix>, FrameError> {
         let Some(length) = peek_length(bytes)? else { return Ok(None) };
         let Some(fixed) = bytes.first_chunk::<FIXED_BYTES>() else { return Ok(None) };
-        Ok(Some(Head {
-            kind: Kind::from_number(fixed[5]).ok_or(FrameError::Kind(fixed[5]))?,
+        Ok(Some(FramePrefix {
+            kind: MessageKind::from_number(fixed[5]).ok_or(FrameError::Kind(fixed[5]))?,
             reply: u16::from_le_bytes([fixed[6], fixed[7]]) & FLAG_REPLY != 0,
             id: u64::from_le_bytes(fixed[8..16].try_into().expect("eight bytes")),
             length,
@@ -147,19 +149,19 @@ impl Head {
     }
 }
 
-/// Most bytes the tail of a frame with these flags may have. A failure has none, whatever was asked.
-fn tail_cap(kind: Kind, flags: u16) -> usize {
+/// Returns the maximum tail size of a frame with these flags. A failure reply never has a tail.
+fn tail_cap(kind: MessageKind, flags: u16) -> usize {
     if flags & FLAG_FAILED != 0 { 0 } else { kind.tail_bytes_max(flags & FLAG_REPLY != 0) }
 }
 
 impl Frame {
-    /// Takes one whole frame apart. `bytes` is exactly the frame, its length word included.
+    /// Parses a frame. `bytes` must be exactly one frame, including its length field.
     pub fn parse(bytes: &Bytes) -> Result<Frame, FrameError> {
         let length = peek_length(bytes)?.ok_or(FrameError::Short)?;
         if bytes.len() != length {
             return Err(FrameError::Short);
         }
-        let kind = Kind::from_number(bytes[5]).ok_or(FrameError::Kind(bytes[5]))?;
+        let kind = MessageKind::from_number(bytes[5]).ok_or(FrameError::Kind(bytes[5]))?;
         let flags = u16::from_le_bytes([bytes[6], bytes[7]]);
         let id = u64::from_le_bytes(bytes[8..16].try_into().expect("eight bytes"));
         let header_length = usize::from(u16::from_le_bytes([bytes[16], bytes[17]]));
@@ -179,7 +181,7 @@ impl Frame {
         Ok(Frame { kind, reply, failed: flags & FLAG_FAILED != 0, id, header, tail })
     }
 
-    /// Bytes of the whole frame, its length word included.
+    /// Returns the total frame size, including the length field.
     pub fn length(&self) -> usize {
         FIXED_BYTES + self.header.len() + self.tail.len()
     }
@@ -194,17 +196,17 @@ impl Frame {
     }
 }
 
-/// A message ready to be sent: the part we wrote, and the tail as it was given.
-pub type Encoded = [Bytes; 2];
+/// An encoded frame: the prefix and header, followed by the caller's tail, which is not copied.
+pub type EncodedFrame = [Bytes; 2];
 
 pub(crate) fn encode(
-    kind: Kind,
+    kind: MessageKind,
     flags: u16,
     id: u64,
     (first, body): &(impl Serialize, impl Serialize),
     tail: &Bytes,
-) -> Result<Encoded, FrameError> {
-    let mut out = Vec::with_capacity(192); // a `BytesMut` is extended byte by byte
+) -> Result<EncodedFrame, FrameError> {
+    let mut out = Vec::with_capacity(192); // A `BytesMut` would be extended byte by byte.
     out.resize(FIXED_BYTES, 0);
     let out = parts::write(first, out).map_err(|_| FrameError::Header)?;
     let mut out = postcard::to_extend(body, out).map_err(|_| FrameError::Header)?;

@@ -1,8 +1,9 @@
-//! Listing the keys of a bucket, a page at a time.
+//! Paginated listing of the keys of a bucket.
 //!
-//! A client asks any node for a page ([`List`]). That node goes through the partitions in order, asks owners of each what they
-//! hold ([`Scan`]), and stops when the page is full or has cost enough. A page ends with a [`PageToken`] that says where the
-//! next one begins; it holds nothing secret and stays good as long as the bucket.
+//! A client requests a page from any node ([`ListRequest`]). That node visits the partitions in
+//! order, scans the owners of each ([`ScanRequest`]), and stops when the page is full or its work
+//! budget is spent. Each page ends with a [`PageToken`] for the next one. The token contains no
+//! secrets and is valid for as long as the bucket exists.
 
 use atoll_ring::ClusterId;
 use bytes::Bytes;
@@ -12,74 +13,74 @@ use atoll_antientropy::Digest;
 use atoll_ring::QuorumRequest;
 
 use crate::{
-    BucketId, Doubt,
+    BucketId, RecoveryStatus,
     limits::{KEY_BYTES_MAX, LIST_KEYS_MAX, SCAN_ROWS_MAX},
     parts,
-    tails::cut,
+    tails::take_bytes,
 };
 
-/// Asks for keys of the envelope's bucket that have a value.
+/// Lists the keys that have a value in the envelope's bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct List {
-    /// Only keys that begin so.
+pub struct ListRequest {
+    /// Only keys with this prefix are listed.
     pub prefix: Bytes,
-    /// Where to go on; empty = from the beginning.
+    /// The page token to resume from; empty for the first page.
     pub page: Bytes,
-    /// Most keys wanted, at most [`LIST_KEYS_MAX`].
+    /// The maximum number of keys, up to [`LIST_KEYS_MAX`].
     pub limit: u16,
-    /// n and r: how many owners of each partition are asked.
+    /// n and r, which determine how many owners of each partition are scanned.
     pub quorum: QuorumRequest,
 }
 
 /// A page of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listed {
-    /// Where the next page begins; empty = this was the last.
+pub struct ListReply {
+    /// The token of the next page; empty if this is the last page.
     pub page: Bytes,
-    /// Rows that owners have looked at for it.
+    /// The number of rows that the owners scanned for this page.
     pub scanned: u32,
-    /// Partitions that are done, of how many.
+    /// The number of completed partitions, and the total.
     pub partitions: (u32, u32),
-    /// Tail: the keys; see [`Listed::read`].
+    /// Tail: the keys; see [`ListReply::decode_keys`].
     #[serde(skip)]
     pub keys: Bytes,
 }
 
-impl Listed {
-    /// Keys as they travel.
-    pub fn tail(keys: &[Bytes]) -> Bytes {
+impl ListReply {
+    /// Encodes keys as a tail.
+    pub fn encode_keys(keys: &[Bytes]) -> Bytes {
         let mut out = Vec::new();
         for key in keys {
             let length = u32::try_from(key.len()).expect("a key is short");
-            out = parts::write(&length, out).expect("plain data");
+            out = parts::write(&length, out).expect("serializing to memory cannot fail");
             out.extend_from_slice(key);
         }
         out.into()
     }
 
-    /// The keys; `None` if the bytes are none, or too many.
-    pub fn read(&self) -> Option<Vec<Bytes>> {
-        let mut left = self.keys.clone();
+    /// Decodes the keys. Returns `None` if they are malformed or too many.
+    pub fn decode_keys(&self) -> Option<Vec<Bytes>> {
+        let mut remaining = self.keys.clone();
         let mut keys = Vec::new();
-        while !left.is_empty() {
-            let length: u32 = parts::take(&mut left)?;
+        while !remaining.is_empty() {
+            let length: u32 = parts::take(&mut remaining)?;
             if keys.len() == LIST_KEYS_MAX || length as usize > KEY_BYTES_MAX {
                 return None;
             }
-            keys.push(cut(&mut left, length)?);
+            keys.push(take_bytes(&mut remaining, length)?);
         }
         Some(keys)
     }
 }
 
-/// Asks an owner what it holds of the envelope's bucket in one partition.
+/// Scans an owner's rows of the envelope's bucket in one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scan {
+pub struct ScanRequest {
     /// The partition.
     pub partition: u16,
-    /// The row after which to go on; empty = from the beginning.
+    /// The row after which to resume; empty to start at the beginning.
     pub after: Bytes,
-    /// Most rows wanted, at most [`SCAN_ROWS_MAX`].
+    /// The maximum number of rows, up to [`SCAN_ROWS_MAX`].
     pub limit: u16,
     /// Empty for a listing. Otherwise the last row (inclusive) of a range that is being repaired:
     /// the answer then covers all buckets and leaves [`ScannedRow::alive`] false. With a `limit`
@@ -87,31 +88,31 @@ pub struct Scan {
     pub through: Bytes,
 }
 
-/// What an owner holds, in the order of its rows.
+/// The result of a scan, in row order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scanned {
-    /// The last row that was looked at, if there may be more behind it; empty = nothing more.
+pub struct ScanReply {
+    /// The last row examined if more may follow; empty at the end of the partition.
     pub last: Bytes,
-    /// Rows that were looked at, of other buckets too.
-    pub looked_at: u32,
-    /// Whether it may once have held more of this partition.
-    pub doubt: Doubt,
-    /// For a [range](Scan::through): the rows up to `last` are quarantined on this owner for the
-    /// buckets with at most this many replicas.
+    /// The number of rows examined, including those of other buckets.
+    pub examined: u32,
+    /// Indicates whether the owner may have lost data in this partition.
+    pub recovery_status: RecoveryStatus,
+    /// For a [range scan](ScanRequest::through): the rows up to `last` are quarantined on this
+    /// owner for buckets whose replication factor is at most this value.
     pub damaged_copies: u8,
-    /// Tail: [`ScannedRow`]s; see [`Scanned::read`].
+    /// Tail: [`ScannedRow`]s; see [`ScanReply::decode_rows`].
     #[serde(skip)]
     pub rows: Bytes,
 }
 
-/// One key as an owner has it.
+/// A summary of one key on an owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScannedRow {
-    /// The row's name.
+    /// The storage key.
     pub row: Bytes,
-    /// Whether a reader would be shown something now.
+    /// True if a read would currently return a value.
     pub alive: bool,
-    /// Equal for equal states.
+    /// The digest of the state. Equal states have equal digests.
     pub digest: Digest,
 }
 
@@ -120,29 +121,30 @@ impl ScannedRow {
     pub const DAMAGED: Digest = Digest([0; 16]);
 }
 
-impl Scanned {
-    /// Rows as they travel.
-    pub fn tail(rows: &[ScannedRow]) -> Bytes {
+impl ScanReply {
+    /// Encodes rows as a tail.
+    pub fn encode_rows(rows: &[ScannedRow]) -> Bytes {
         assert!(rows.len() <= SCAN_ROWS_MAX, "at most {SCAN_ROWS_MAX} rows");
         let mut out = Vec::new();
         for ScannedRow { row, alive, digest } in rows {
-            let length = u32::try_from(row.len()).expect("a row's name is short");
-            out = parts::write(&(length, alive, digest), out).expect("plain data");
+            let length = u32::try_from(row.len()).expect("a storage key is short");
+            out = parts::write(&(length, alive, digest), out)
+                .expect("serializing to memory cannot fail");
             out.extend_from_slice(row);
         }
         out.into()
     }
 
-    /// The rows; `None` if the bytes are none, out of order, or too many.
-    pub fn read(&self) -> Option<Vec<ScannedRow>> {
-        let mut left = self.rows.clone();
+    /// Decodes the rows. Returns `None` if they are malformed, out of order or too many.
+    pub fn decode_rows(&self) -> Option<Vec<ScannedRow>> {
+        let mut remaining = self.rows.clone();
         let mut rows: Vec<ScannedRow> = Vec::new();
-        while !left.is_empty() {
-            let (length, alive, digest): (u32, bool, Digest) = parts::take(&mut left)?;
+        while !remaining.is_empty() {
+            let (length, alive, digest): (u32, bool, Digest) = parts::take(&mut remaining)?;
             if rows.len() == SCAN_ROWS_MAX {
                 return None;
             }
-            let row = cut(&mut left, length)?;
+            let row = take_bytes(&mut remaining, length)?;
             if rows.last().is_some_and(|last| last.row >= row) {
                 return None;
             }
@@ -152,7 +154,7 @@ impl Scanned {
     }
 }
 
-/// Where a listing goes on.
+/// The position at which a listing resumes.
 ///
 /// ```text
 ///   format (1) | bucket id (16) | fingerprint of the prefix (4) | partition u16, big endian | row
@@ -161,44 +163,46 @@ impl Scanned {
 pub struct PageToken {
     /// The partition.
     pub partition: u16,
-    /// The last row of it that was listed; empty = none yet.
+    /// The last listed row of the partition; empty if there is none yet.
     pub after: Bytes,
 }
 
-/// Why a page cannot be asked for.
+/// The reason why a page token is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PageError {
-    /// It is no token.
-    #[error("this is no page of a listing; leave it out to begin anew")]
+    /// The token is malformed.
+    #[error("malformed page token; omit it to restart the listing")]
     Malformed,
-    /// It belongs to another bucket.
-    #[error(
-        "this page belongs to the listing of another bucket or cluster; leave it out to begin anew"
-    )]
+    /// The token belongs to another bucket.
+    #[error("the page token belongs to another bucket or cluster; omit it to restart the listing")]
     OtherBucket,
-    /// It belongs to another prefix.
-    #[error("this page belongs to a listing with another prefix; leave it out to begin anew")]
+    /// The token belongs to another prefix.
+    #[error(
+        "the page token belongs to a listing with another prefix; omit it to restart the listing"
+    )]
     OtherPrefix,
 }
 
 const FORMAT: u8 = 1;
-const BUCKET_AT: std::ops::Range<usize> = 1..17;
-const PREFIX_AT: std::ops::Range<usize> = 17..21;
-const PARTITION_AT: std::ops::Range<usize> = 21..23;
+const BUCKET_RANGE: std::ops::Range<usize> = 1..17;
+const PREFIX_RANGE: std::ops::Range<usize> = 17..21;
+const PARTITION_RANGE: std::ops::Range<usize> = 21..23;
 
 impl PageToken {
-    /// The beginning.
+    /// Returns the start of a listing.
     pub fn first() -> Self {
         PageToken { partition: 0, after: Bytes::new() }
     }
 
-    /// Before the first key at this token of the ring. A row begins with its partition and its token, big endian.
+    /// Returns the position before the first key with this ring token. A storage key starts with
+    /// its partition and token, both big endian.
     pub fn at(partition: u16, token: u64) -> Self {
         let after = [&partition.to_be_bytes()[..], &token.to_be_bytes()].concat();
         PageToken { partition, after: after.into() }
     }
 
-    /// The token up to which a ring of so many partitions is listed. Keys at that very token may still follow.
+    /// Returns the ring token that the listing has reached, given the partition count. Keys with
+    /// exactly this token may still follow.
     pub fn token(&self, partitions: u32) -> u64 {
         match self.after.get(2..).and_then(<[u8]>::first_chunk) {
             Some(token) => u64::from_be_bytes(*token),
@@ -212,7 +216,7 @@ impl PageToken {
         BucketId(std::array::from_fn(|index| cluster.0[index] ^ bucket.0[index]))
     }
 
-    /// As it travels.
+    /// Encodes the token for the given bucket and prefix.
     pub fn encode(&self, bucket: BucketId, prefix: &[u8]) -> Bytes {
         let mut out = vec![FORMAT];
         out.extend_from_slice(&bucket.0);
@@ -222,7 +226,8 @@ impl PageToken {
         out.into()
     }
 
-    /// Reads one, if it belongs to this listing; the beginning if there are no bytes.
+    /// Decodes a token and checks that it belongs to this listing. An empty token means the first
+    /// page.
     ///
     /// # Errors
     /// See [`PageError`].
@@ -230,17 +235,17 @@ impl PageToken {
         if token.is_empty() {
             return Ok(Self::first());
         }
-        if token.len() < PARTITION_AT.end || token[0] != FORMAT {
+        if token.len() < PARTITION_RANGE.end || token[0] != FORMAT {
             return Err(PageError::Malformed);
         }
-        if token[BUCKET_AT] != bucket.0 {
+        if token[BUCKET_RANGE] != bucket.0 {
             return Err(PageError::OtherBucket);
         }
-        if token[PREFIX_AT] != fingerprint(prefix) {
+        if token[PREFIX_RANGE] != fingerprint(prefix) {
             return Err(PageError::OtherPrefix);
         }
-        let partition = [token[PARTITION_AT.start], token[PARTITION_AT.start + 1]];
-        let after = token.slice(PARTITION_AT.end..);
+        let partition = [token[PARTITION_RANGE.start], token[PARTITION_RANGE.start + 1]];
+        let after = token.slice(PARTITION_RANGE.end..);
         Ok(PageToken { partition: u16::from_be_bytes(partition), after })
     }
 }
@@ -253,19 +258,18 @@ fn fingerprint(prefix: &[u8]) -> [u8; 4] {
 mod tests {
     use super::*;
 
-    /// A page comes back in its own listing, and is refused by name in another.
     #[test]
-    fn a_page_belongs_to_its_listing() {
-        let (here, there) = (BucketId([1; 16]), BucketId([2; 16]));
+    fn page_token_is_valid_only_for_its_bucket_and_prefix() {
+        let (bucket, other_bucket) = (BucketId([1; 16]), BucketId([2; 16]));
         let page = PageToken { partition: 515, after: Bytes::from_static(b"row") };
-        let token = page.encode(here, b"cart:");
-        assert_eq!(PageToken::decode(&token, here, b"cart:"), Ok(page));
-        assert_eq!(PageToken::decode(&Bytes::new(), here, b""), Ok(PageToken::first()));
-        assert_eq!(PageToken::decode(&token, there, b"cart:"), Err(PageError::OtherBucket));
-        assert_eq!(PageToken::decode(&token, here, b"cars:"), Err(PageError::OtherPrefix));
-        for length in 1..PARTITION_AT.end {
+        let token = page.encode(bucket, b"cart:");
+        assert_eq!(PageToken::decode(&token, bucket, b"cart:"), Ok(page));
+        assert_eq!(PageToken::decode(&Bytes::new(), bucket, b""), Ok(PageToken::first()));
+        assert_eq!(PageToken::decode(&token, other_bucket, b"cart:"), Err(PageError::OtherBucket));
+        assert_eq!(PageToken::decode(&token, bucket, b"cars:"), Err(PageError::OtherPrefix));
+        for length in 1..PARTITION_RANGE.end {
             let cut = token.slice(..length);
-            assert_eq!(PageToken::decode(&cut, here, b"cart:"), Err(PageError::Malformed));
+            assert_eq!(PageToken::decode(&cut, bucket, b"cart:"), Err(PageError::Malformed));
         }
     }
 }

@@ -1,26 +1,37 @@
-//! What nodes and clients say to each other.
+//! Wire protocol: the messages that nodes and clients exchange. This crate performs no I/O.
 //!
-//! Read in this order: [`messages`] is the table of all messages, [`frame`] the envelope of bytes, [`request`] what may be asked,
-//! [`reply`] what may be answered, [`failure`] the numbers of everything that can go wrong, [`strong`] what only strong keys are asked, [`role`] who may ask what, [`limits`] how large
-//! anything may be, [`bucket`] what names stand for, [`membership`] changes of the ring, [`explain`] what would
-//! happen to a request, [`trace`] what did, [`legs`] how long nodes wait for each other, [`tails`] the long lists, [`times`] how long things took, [`faults`] what shall go
-//! wrong on purpose. Nothing here waits or touches a socket.
+//! Suggested reading order:
+//! - [`messages`]: the table of all messages
+//! - [`frame`]: the framing format
+//! - [`request`], [`reply`]: request and reply bodies
+//! - [`failure`]: error codes
+//! - [`strong`]: requests that apply only to strong keys
+//! - [`role`]: which role may send which request
+//! - [`limits`]: size limits
+//! - [`bucket`]: bucket definitions and their registry
+//! - [`membership`]: ring changes
+//! - [`explain`], [`trace`]: the plan of a request and the trace of its execution
+//! - [`hop_latencies`], [`histogram`]: latency measurements
+//! - [`tails`]: encoding of long lists
+//! - [`faults`]: fault injection
 //!
-//! Nodes of neighbouring versions understand each other. A message may get new fields at its end (`parts.rs`); a new kind of
-//! message is sent only to those who know it ([`Kind::since`], [`PROTOCOL`]); the numbers of errors, words and kinds keep their
-//! meaning for ever. CONTRIBUTING.md says how to change a message.
+//! Adjacent versions are compatible. A message may gain fields at its end (`parts.rs`). A new
+//! message kind is sent only to peers that support it ([`MessageKind::since`], [`PROTOCOL`]). The
+//! numbers of error codes, enum variants and message kinds never change their meaning.
+//! CONTRIBUTING.md explains how to change a message.
 
 pub mod access;
 pub mod backup;
 mod batch;
 pub mod bucket;
-pub mod collection;
 pub mod explain;
 pub mod failure;
 pub mod faults;
 pub mod frame;
+pub mod gc;
+pub mod histogram;
+pub mod hop_latencies;
 pub mod keys;
-pub mod legs;
 pub mod limits;
 pub mod many;
 pub mod membership;
@@ -32,51 +43,56 @@ pub mod request;
 pub mod role;
 pub mod strong;
 pub mod tails;
-pub mod times;
 pub mod trace;
 
 pub use access::{
-    Access, AccessChange, BadGrant, BucketPattern, Certificates, Grant, Granted, Principal,
-    Revocation, RevocationId, Right, Serial,
+    AccessChange, AccessControl, BucketPattern, CertificateSelector, Grant, GrantError, Principal,
+    Privilege, Revocation, RevocationId, Right, Serial,
 };
-pub use backup::{Backup, BackupPage, BackupRow, BackupStatus, BackupStep};
-pub use batch::{Batch, Batched};
+pub use backup::{BackupPage, BackupRequest, BackupRow, BackupStatus, BackupStep};
+pub use batch::{BatchReply, InternodeBatch};
 pub use bucket::BucketId;
-pub use collection::{
-    Collect, CollectStep, Collected, Remains, RemainsQuery, RowKind, Shard, ShardFloors,
+pub use explain::{
+    ExplainReply, ExplainRequest, LatencyEstimate, LatencySummary, ReplicaHealth, ReplicaInfo,
 };
-pub use explain::{Expected, Explain, Explained, Health, Measured, Replica};
-pub use failure::{Effect, ErrorCode, Failure};
+pub use failure::{ErrorCode, Failure, WriteEffect};
 pub use faults::{FaultList, FaultListError, FaultsReport, FaultsRequest};
 pub use frame::{Frame, FrameError};
-pub use keys::{List, Listed, PageError, PageToken, Scan, Scanned, ScannedRow};
-pub use legs::{LEGS_NODES_MAX, LegsQuery, LegsReport, NodeLegs};
-pub use many::{Ask, Many, ManyReply, One};
-pub use membership::{
-    Copy, Covered, Covering, MoveReport, MovesQuery, MovesReport, Propose, Proposed, Raft,
-    RaftReply,
+pub use gc::{
+    GcReply, GcRequest, GcStep, ResidualQuery, ResidualReport, RowKind, Shard, ShardWatermarks,
 };
-pub use messages::{Kind, Request};
+pub use histogram::SparseHistogram;
+pub use hop_latencies::{
+    HOP_REPORT_NODES_MAX, HopLatencyQuery, HopLatencyReport, NodeHopLatencies,
+};
+pub use keys::{ListReply, ListRequest, PageError, PageToken, ScanReply, ScanRequest, ScannedRow};
+pub use many::{KeyRequest, ManyItem, ManyReply, ManyRequest};
+pub use membership::{
+    CopyRequest, CoverageReply, CoverageRequest, MoveReport, MovesQuery, MovesReport, ProposeReply,
+    ProposeRequest, RaftReply, RaftRequest,
+};
+pub use messages::{MessageKind, Request};
 pub use reply::{
-    Agreement, BucketChanged, Buckets, Differing, DotParts, Doubt, Fetched, Found, NodeStatus,
-    Outcome, PeerStatus, Pong, Promise, Recalled, Receipt, RepairStarted, ReplicaReport,
-    Replicated, Reply, Returned, Stored, Unmatched, ViewReply, Welcome,
+    BucketChangeReply, BucketsReply, CompareReply, ConsensusResult, DotParts, EntriesReply,
+    FetchReply, Guarantee, HelloReply, NodeStatus, PeerStatus, Pong, ReadResponse, RecallReply,
+    Receipt, RecoveryStatus, RepairStarted, ReplicaOutcome, ReplicaReport, ReplicateReply, Reply,
+    ReturnedValue, ViewReply, WriteResponse,
 };
 pub use request::{
-    Ack, BucketChange, BucketsQuery, Change, Compare, CompareRoots, Dump, Entries, Envelope, Fetch,
-    Get, Hello, Lane, Ping, Recall, Repair, RepairQuery, RepairRun, Replicate, Roots, Start,
-    StatusQuery, ViewQuery, Write,
+    AckLevel, BucketChange, BucketsQuery, Channel, CompareRequest, CompareRootsRequest,
+    DumpRequest, EntriesRequest, Envelope, FetchRequest, GetRequest, Hello, NodeStart, Ping,
+    ReadRepairMode, RecallRequest, RegistryChange, RepairQuery, RepairRun, ReplicateRequest,
+    RootsDigest, StatusQuery, ViewQuery, WriteRequest,
 };
 pub use role::{Role, Roles};
-pub use strong::{Part, StrongWrite, Transact};
-pub use tails::{Dumped, DumpedRow, PartitionRepair, RepairReport};
-pub use times::Times;
-pub use trace::{Deed, Step, Trace};
+pub use strong::{StrongWrite, TransactRequest, TransactionPart};
+pub use tails::{DumpReply, DumpedRow, PartitionRepair, RepairReport};
+pub use trace::{Trace, TraceEvent, TraceStep};
 
-/// Which messages this version understands. Counts up with each release that brings a new kind of message, or a new word in an
-/// old one. Both sides say theirs in the handshake.
+/// The protocol version. It is incremented by each release that adds a message kind, or an enum
+/// variant to an existing message. Both sides send their version in the handshake.
 pub const PROTOCOL: u16 = 5;
 
-/// The protocol's name in the TLS handshake. It changes only when neighbours cannot understand each other any more; a peer that
-/// offers no common one is refused there.
+/// The ALPN protocol name. It changes only when adjacent versions become incompatible. The TLS
+/// handshake rejects a peer that offers no common name.
 pub const ALPN: &[u8] = b"atoll/4";

@@ -1,137 +1,143 @@
-//! Several requests about single keys in one frame, each with its own outcome.
+//! Several single-key requests in one frame, each with its own result.
 //!
 //! ```text
-//!  per request                                     per answer
+//!  per request                                     per reply
 //!  +----------------------+----------------+      +----------------------+----------------+
-//!  | head, a part         | operation      |      | head, a part         | reading        |
-//!  | number, length, what | raw bytes      |      | length, what         | raw bytes      |
+//!  | header (one part)    | operation      |      | header (one part)    | value          |
+//!  | ID, length, request  | raw bytes      |      | length, reply        | raw bytes      |
 //!  +----------------------+----------------+      +----------------------+----------------+
 //! ```
 //!
-//! The keys of one frame belong to one bucket, that of the envelope. Nothing ties them together: one may be stored and the
-//! next one fail.
+//! All keys in a frame belong to the envelope's bucket. The requests are independent: one may
+//! succeed while the next fails.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Failure, Found, Get, Reply, Stored, Write, limits::MANY_MAX, parts, tails::cut};
+use crate::{
+    Failure, GetRequest, ReadResponse, Reply, WriteRequest, WriteResponse, limits::MANY_MAX, parts,
+    tails::take_bytes,
+};
 
-/// Several requests.
+/// A set of independent single-key requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Many {
-    /// Tail: [`One`]s; see [`Many::read`].
+pub struct ManyRequest {
+    /// Tail: [`ManyItem`]s; see [`ManyRequest::decode_items`].
     #[serde(skip)]
     pub requests: Bytes,
 }
 
-/// One of them.
+/// One request in a [`ManyRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct One {
-    /// As [`crate::Envelope::operation`]: each has its own.
+pub struct ManyItem {
+    /// The operation ID of this request, as in [`crate::Envelope::operation`].
     pub operation: u128,
-    /// What is asked.
-    pub ask: Ask,
+    /// The request body.
+    pub request: KeyRequest,
 }
 
-/// What may be asked of a key.
+/// A read or write of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// A change.
-    Write(Write),
+pub enum KeyRequest {
+    /// A write.
+    Write(WriteRequest),
     /// A read.
-    Get(Get),
+    Get(GetRequest),
 }
 
-/// The answers, in the order of the requests.
+/// The replies to a [`ManyRequest`], in request order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManyReply {
-    /// Tail: one [`Reply`] per request; see [`ManyReply::read`].
+    /// Tail: one [`Reply`] per request; see [`ManyReply::decode_replies`].
     #[serde(skip)]
     pub replies: Bytes,
 }
 
 #[derive(Serialize, Deserialize)]
-enum Head {
-    Written(Stored),
-    Found(Found),
+enum ReplyHeader {
+    Written(WriteResponse),
+    Found(ReadResponse),
     Failed(Box<Failure>),
 }
 
-impl Many {
-    /// These, at most [`MANY_MAX`].
-    pub fn of(requests: &[One]) -> Self {
+impl ManyRequest {
+    /// Encodes the given requests, at most [`MANY_MAX`].
+    pub fn new(requests: &[ManyItem]) -> Self {
         assert!(requests.len() <= MANY_MAX, "at most {MANY_MAX} requests in one frame");
         let mut out = Vec::new();
-        for One { operation, ask } in requests {
-            let tail = match ask {
-                Ask::Write(write) => &write.operation[..],
-                Ask::Get(_) => &[],
+        for ManyItem { operation, request } in requests {
+            let tail = match request {
+                KeyRequest::Write(write) => &write.operation[..],
+                KeyRequest::Get(_) => &[],
             };
-            out = parts::write(&(operation, length(tail), ask), out).expect("plain data");
+            out = parts::write(&(operation, length(tail), request), out)
+                .expect("serializing to memory cannot fail");
             out.extend_from_slice(tail);
         }
-        Many { requests: out.into() }
+        ManyRequest { requests: out.into() }
     }
 
-    /// The requests; `None` if the bytes are none, or too many.
-    pub fn read(&self) -> Option<Vec<One>> {
-        let mut left = self.requests.clone();
+    /// Decodes the requests. Returns `None` if they are malformed or too many.
+    pub fn decode_items(&self) -> Option<Vec<ManyItem>> {
+        let mut remaining = self.requests.clone();
         let mut requests = Vec::new();
-        while !left.is_empty() {
+        while !remaining.is_empty() {
             if requests.len() == MANY_MAX {
                 return None;
             }
-            let (operation, bytes, mut ask): (u128, u32, Ask) = parts::take(&mut left)?;
-            let tail = cut(&mut left, bytes)?;
-            match &mut ask {
-                Ask::Write(write) => write.operation = tail,
-                Ask::Get(_) if tail.is_empty() => {}
-                Ask::Get(_) => return None,
+            let (operation, bytes, mut request): (u128, u32, KeyRequest) =
+                parts::take(&mut remaining)?;
+            let tail = take_bytes(&mut remaining, bytes)?;
+            match &mut request {
+                KeyRequest::Write(write) => write.operation = tail,
+                KeyRequest::Get(_) if tail.is_empty() => {}
+                KeyRequest::Get(_) => return None,
             }
-            requests.push(One { operation, ask });
+            requests.push(ManyItem { operation, request });
         }
         Some(requests)
     }
 }
 
 impl ManyReply {
-    /// No answer yet.
+    /// Creates an empty reply.
     pub fn new() -> Self {
         ManyReply { replies: Bytes::new() }
     }
 
-    /// These answers, in order. An answer of another kind than writes and reads have is an error of ours.
-    pub fn of(replies: &[Reply]) -> Self {
-        assert!(replies.len() <= MANY_MAX, "at most {MANY_MAX} answers in one frame");
+    /// Encodes the given replies in order. Panics if one is not a write, read or failure reply.
+    pub fn from_replies(replies: &[Reply]) -> Self {
+        assert!(replies.len() <= MANY_MAX, "at most {MANY_MAX} replies in one frame");
         let mut out = Vec::new();
         for reply in replies {
             let (head, tail) = match reply {
-                Reply::Written(stored) => (Head::Written(stored.clone()), Bytes::new()),
-                Reply::Found(found) => (Head::Found(found.clone()), found.reading.clone()),
-                Reply::Failed(failure) => (Head::Failed(failure.clone()), Bytes::new()),
-                other => panic!("{other:?} answers no write and no read"),
+                Reply::Written(stored) => (ReplyHeader::Written(stored.clone()), Bytes::new()),
+                Reply::Found(found) => (ReplyHeader::Found(found.clone()), found.reading.clone()),
+                Reply::Failed(failure) => (ReplyHeader::Failed(failure.clone()), Bytes::new()),
+                other => panic!("{other:?} is not a reply to a write or a read"),
             };
-            out = parts::write(&(length(&tail), head), out).expect("plain data");
+            out = parts::write(&(length(&tail), head), out)
+                .expect("serializing to memory cannot fail");
             out.extend_from_slice(&tail);
         }
         ManyReply { replies: out.into() }
     }
 
-    /// The answers; `None` if the bytes are none, or too many.
-    pub fn read(&self) -> Option<Vec<Reply>> {
-        let mut left = self.replies.clone();
+    /// Decodes the replies. Returns `None` if they are malformed or too many.
+    pub fn decode_replies(&self) -> Option<Vec<Reply>> {
+        let mut remaining = self.replies.clone();
         let mut replies = Vec::new();
-        while !left.is_empty() {
+        while !remaining.is_empty() {
             if replies.len() == MANY_MAX {
                 return None;
             }
-            let (bytes, head): (u32, Head) = parts::take(&mut left)?;
-            let tail = cut(&mut left, bytes)?;
+            let (bytes, head): (u32, ReplyHeader) = parts::take(&mut remaining)?;
+            let tail = take_bytes(&mut remaining, bytes)?;
             replies.push(match head {
-                Head::Found(found) => Reply::Found(Found { reading: tail, ..found }),
+                ReplyHeader::Found(found) => Reply::Found(ReadResponse { reading: tail, ..found }),
                 _ if !tail.is_empty() => return None,
-                Head::Written(stored) => Reply::Written(stored),
-                Head::Failed(failure) => Reply::Failed(failure),
+                ReplyHeader::Written(stored) => Reply::Written(stored),
+                ReplyHeader::Failed(failure) => Reply::Failed(failure),
             });
         }
         Some(replies)

@@ -1,80 +1,83 @@
-//! What is said about changes of the ring: proposals, the voters' own messages, and the copies that a move makes.
+//! Messages for ring changes: proposals, Raft traffic and partition transfers.
 //!
-//! A view and the entries of the membership log travel as their own bytes ([`atoll_ring`] says how). What the voters say
-//! to each other is the business of their library and opaque here.
+//! Views and membership log entries use the encoding of [`atoll_ring`]. Raft messages are defined
+//! by the Raft library and are opaque here.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::parts;
 
-/// Asks for a change of the ring. Whoever does not lead the log says who does.
+/// Proposes a ring change. A node that is not the Raft leader replies with the leader's ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Propose {
+pub struct ProposeRequest {
     /// Tail: the [`atoll_ring::Command`] in postcard.
     #[serde(skip)]
     pub command: Bytes,
 }
 
-/// The change is in the log, and this node's view has it.
+/// Confirms that the change is committed and applied to this node's view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proposed {
-    /// The epoch that it made.
+pub struct ProposeReply {
+    /// The epoch that the change created.
     pub epoch: u64,
 }
 
-/// Asks how the moves go that this node takes part in.
+/// Queries the progress of the partition moves in which the node participates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovesQuery {}
 
-/// How the moves go that a node takes part in, and how its copy of the log stands.
+/// The progress of a node's partition moves and the status of its membership log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovesReport {
-    /// Who leads the membership log, as far as the node knows.
+    /// The leader of the membership log, as far as the node knows.
     pub leader: Option<u32>,
-    /// Voters that the node can reach, itself included; a leader counts those that follow it.
+    /// The number of voters that the node can reach, including itself. A leader counts its
+    /// followers.
     pub voters_reachable: u8,
-    /// Why no change can be made now; empty = it can.
+    /// The reason why the ring cannot be changed now; empty if it can.
     pub frozen: String,
-    /// If it leads: why other voters, which it wants, could not be had, and when it tries again; empty = it wants no others.
+    /// On the leader: the reason why a pending change of the voter set failed, and when it is
+    /// retried. Empty if none is pending.
     pub voters_wait: String,
-    /// Rows of partitions that the node does not own and has not yet handed over.
-    pub strays: u64,
-    /// Hints it still holds for others.
+    /// The number of orphaned rows: rows of partitions that the node no longer owns and has not yet
+    /// handed off.
+    pub orphans: u64,
+    /// The number of hints that the node holds for other nodes.
     pub hints: u64,
-    /// Tail: [`MoveReport`]s; see [`MovesReport::read`].
+    /// Tail: [`MoveReport`]s; see [`MovesReport::decode_moves`].
     #[serde(skip)]
     pub moves: Bytes,
 }
 
-/// How one partition moves, seen from a node that takes part.
+/// The progress of one partition move on a participating node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveReport {
     /// The partition.
     pub partition: u16,
-    /// The epoch in which it became joint.
+    /// The epoch in which the partition entered joint ownership.
     pub session: u64,
-    /// The node is a joining owner, and copies; else it is the one copied from.
-    pub joins: bool,
-    /// Keys copied so far, and about how many there are.
+    /// True if the node is the joining owner, false if it is the source.
+    pub is_joining: bool,
+    /// The number of keys copied so far, and the estimated total.
     pub keys: (u64, u64),
     /// Bytes copied so far.
     pub bytes: u64,
-    /// Everything is on stable storage here.
+    /// True if all copied data is on stable storage on this node.
     pub done: bool,
-    /// The node that holds the move up, if one does.
+    /// The node that is blocking the move, if any.
     pub waits_for: Option<u32>,
 }
 
 /// A message between voters of the membership log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Raft {
+pub struct RaftRequest {
     /// Tail: the message.
     #[serde(skip)]
     pub message: Bytes,
 }
 
-/// The answer to one.
+/// The reply to a [`RaftRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftReply {
     /// Tail: the message.
@@ -82,23 +85,26 @@ pub struct RaftReply {
     pub message: Bytes,
 }
 
-/// A joining owner asks a leaving one for a page of its rows. Refused unless the receiver's own view has this very move,
-/// so an answer says that the receiver has fenced the time before it. The answer is a [`crate::Dumped`] page.
+/// A joining owner's request for a page of a leaving owner's rows. The receiver rejects it unless
+/// its own view contains the same move, so a reply proves that the receiver has fenced off earlier
+/// epochs. The reply is a [`crate::DumpReply`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Copy {
+pub struct CopyRequest {
     /// The partition.
     pub partition: u16,
-    /// The epoch in which it became joint.
+    /// The epoch in which the partition entered joint ownership.
     pub session: u64,
-    /// The first and the last token that are asked for. The first above the last: only rows in doubt, of all tokens.
+    /// The first and last token of the range. An inverted range selects only the unverified rows,
+    /// of all tokens.
     pub tokens: (u64, u64),
-    /// The row after which to go on; empty = from the first token.
+    /// The row after which to resume; empty to start at the first token.
     pub after: Bytes,
 }
 
-/// A node that owns a partition no longer asks an owner which of these rows it holds, fsynced, as they are here.
+/// Sent by a former owner of a partition to check which of these rows a current owner has durably
+/// stored with identical content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Covered {
+pub struct CoverageRequest {
     /// The partition.
     pub partition: u16,
     /// Tail: per row its length (two bytes, big endian), the row, and the 16 bytes of its digest.
@@ -106,30 +112,31 @@ pub struct Covered {
     pub rows: Bytes,
 }
 
-/// Which of them.
+/// The reply to a [`CoverageRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Covering {
-    /// Tail: a byte per row asked about; 1 = the receiver holds the same, on stable storage.
+pub struct CoverageReply {
+    /// Tail: one byte per requested row; 1 if the receiver has the same content on stable storage.
     #[serde(skip)]
-    pub which: Bytes,
+    pub flags: Bytes,
 }
 
 impl MovesReport {
-    /// The moves, as they are said.
-    pub fn with(self, moves: &[MoveReport]) -> Self {
+    /// Returns this report with the given moves encoded in its tail.
+    pub fn with_moves(self, moves: &[MoveReport]) -> Self {
         let mut out = Vec::new();
-        for one in moves {
-            out = parts::write(one, out).expect("plain data");
+        for report in moves {
+            out = parts::write(report, out).expect("serializing to memory cannot fail");
         }
         MovesReport { moves: out.into(), ..self }
     }
 
-    /// The moves; `None` if the bytes are no such list. Each names another partition, in their order.
-    pub fn read(&self) -> Option<Vec<MoveReport>> {
-        let mut left = self.moves.clone();
+    /// Decodes the moves. Returns `None` if they are malformed or not in strictly ascending
+    /// partition order.
+    pub fn decode_moves(&self) -> Option<Vec<MoveReport>> {
+        let mut remaining = self.moves.clone();
         let mut moves: Vec<MoveReport> = Vec::new();
-        while !left.is_empty() {
-            let next: MoveReport = parts::take(&mut left)?;
+        while !remaining.is_empty() {
+            let next: MoveReport = parts::take(&mut remaining)?;
             if moves.last().is_some_and(|last| last.partition >= next.partition) {
                 return None;
             }
@@ -139,31 +146,33 @@ impl MovesReport {
     }
 }
 
-impl Covered {
-    /// Asks about these rows and the digests of what lies in them. A row's name has fewer than 65,536 bytes.
-    pub fn of<'a>(partition: u16, rows: impl IntoIterator<Item = (&'a [u8], [u8; 16])>) -> Self {
+impl CoverageRequest {
+    /// Creates a request from storage keys and the digests of their values. Each key must be
+    /// shorter than 65,536 bytes.
+    pub fn new<'a>(partition: u16, rows: impl IntoIterator<Item = (&'a [u8], [u8; 16])>) -> Self {
         let mut out = Vec::new();
         for (row, digest) in rows {
-            let length = u16::try_from(row.len()).expect("a row has a short name");
+            let length = u16::try_from(row.len()).expect("a storage key is shorter than 64 KiB");
             out.extend_from_slice(&length.to_be_bytes());
             out.extend_from_slice(row);
             out.extend_from_slice(&digest);
         }
-        Covered { partition, rows: out.into() }
+        CoverageRequest { partition, rows: out.into() }
     }
 
-    /// The rows and digests; `None` if the bytes are no such list. All bytes are slices of the frame.
-    pub fn read(&self) -> Option<Vec<(Bytes, [u8; 16])>> {
-        let mut left = self.rows.clone();
+    /// Decodes the storage keys, as slices of the frame, and their digests. Returns `None` if the
+    /// tail is malformed.
+    pub fn decode_rows(&self) -> Option<Vec<(Bytes, [u8; 16])>> {
+        let mut remaining = self.rows.clone();
         let mut rows = Vec::new();
-        while !left.is_empty() {
-            let length = usize::from(u16::from_be_bytes(*left.first_chunk()?));
-            if left.len() < 2 + length + 16 {
+        while !remaining.is_empty() {
+            let length = usize::from(u16::from_be_bytes(*remaining.first_chunk()?));
+            if remaining.len() < 2 + length + 16 {
                 return None;
             }
-            drop(left.split_to(2));
-            let row = left.split_to(length);
-            let digest = left.split_to(16);
+            drop(remaining.split_to(2));
+            let row = remaining.split_to(length);
+            let digest = remaining.split_to(16);
             rows.push((row, *digest.first_chunk().expect("sixteen bytes")));
         }
         Some(rows)

@@ -1,112 +1,115 @@
-//! Every message in one table: its number, who may ask it, what is asked and what comes back.
+//! The table of all messages, with their numbers, permitted senders, and request and reply types.
 //!
-//! A new kind of message is a new row here and a struct for each side. The table makes [`Kind`], [`Request`] and the codec of
-//! [`crate::frame`].
+//! To add a message, add a row here and a struct for each direction. The table generates
+//! [`MessageKind`], [`Request`] and the codec in [`crate::frame`].
 
 use atoll_ring::Epoch;
 use bytes::Bytes;
 
 use crate::{
-    Backup, Batch, BucketChange, BucketsQuery, Collect, Compare, CompareRoots, Copy, Covered, Dump,
-    Entries, Envelope, Explain, FaultsRequest, Fetch, Frame, FrameError, Get, Hello, LegsQuery,
-    List, Many, MovesQuery, Ping, Propose, Raft, Recall, RemainsQuery, RepairQuery, RepairRun,
-    Replicate, Reply, Role, Scan, StatusQuery, StrongWrite, Transact, ViewQuery, Write,
-    frame::{Encoded, FLAG_FAILED, FLAG_REPLY, encode},
+    BackupRequest, BucketChange, BucketsQuery, CompareRequest, CompareRootsRequest, CopyRequest,
+    CoverageRequest, DumpRequest, EntriesRequest, Envelope, ExplainRequest, FaultsRequest,
+    FetchRequest, Frame, FrameError, GcRequest, GetRequest, Hello, HopLatencyQuery, InternodeBatch,
+    ListRequest, ManyRequest, MovesQuery, Ping, ProposeRequest, RaftRequest, RecallRequest,
+    RepairQuery, RepairRun, ReplicateRequest, Reply, ResidualQuery, Role, ScanRequest, StatusQuery,
+    StrongWrite, TransactRequest, ViewQuery, WriteRequest,
+    frame::{EncodedFrame, FLAG_FAILED, FLAG_REPLY, encode},
     limits::{
-        COMPARE_TAIL_BYTES_MAX, DUMP_TAIL_BYTES_MAX, FLOORS_TAIL_BYTES_MAX, KEYS_TAIL_BYTES_MAX,
-        MANY_TAIL_BYTES_MAX, OPERATION_TAIL_BYTES_MAX, PARTITIONS_TAIL_BYTES_MAX,
-        REGISTRY_TAIL_BYTES_MAX, STATE_TAIL_BYTES_MAX, TRANSACTION_TAIL_BYTES_MAX,
-        VIEW_TAIL_BYTES_MAX,
+        COMPARE_TAIL_BYTES_MAX, DUMP_TAIL_BYTES_MAX, KEYS_TAIL_BYTES_MAX, MANY_TAIL_BYTES_MAX,
+        OPERATION_TAIL_BYTES_MAX, PARTITIONS_TAIL_BYTES_MAX, REGISTRY_TAIL_BYTES_MAX,
+        STATE_TAIL_BYTES_MAX, TRANSACTION_TAIL_BYTES_MAX, VIEW_TAIL_BYTES_MAX,
+        WATERMARKS_TAIL_BYTES_MAX,
     },
 };
 
-const ANYBODY: &[Role] = &Role::ALL;
+const ALL_ROLES: &[Role] = &Role::ALL;
 const NODES: &[Role] = &[Role::Node];
 const USERS: &[Role] = &[Role::Client, Role::Operator];
 const OPERATORS: &[Role] = &[Role::Operator];
 const NODES_AND_OPERATORS: &[Role] = &[Role::Node, Role::Operator];
 
-/// One row: `Kind = number, who may ask: body of the request, its tail => reply, its tail`. A tail is the field of the body that
-/// travels as raw bytes, and how many it may have.
+/// Each row has the form `Kind = number, senders: request body { tail } => reply { tail }`. A tail
+/// names the body field that is sent as raw bytes, and its size limit.
 macro_rules! messages {
     ($(
         $(#[$about:meta])*
         $kind:ident = $number:literal, $from:ident:
-        $asked:ident $({ $($tail:ident).+ <= $cap:ident })?
+        $body:ident $({ $($tail:ident).+ <= $cap:ident })?
         => $reply:ident $({ $($reply_tail:ident).+ <= $reply_cap:ident })?;
     )*) => {
-        /// What a frame is about. Requests and their replies share the kind.
+        /// The message type of a frame. A request and its reply have the same kind.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum Kind {
-            $(#[doc = concat!("See [`crate::", stringify!($asked), "`].")] $kind,)*
+        pub enum MessageKind {
+            $(#[doc = concat!("See [`crate::", stringify!($body), "`].")] $kind,)*
         }
 
         /// A request.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Request {
-            $($(#[$about])* $kind($asked),)*
+            $($(#[$about])* $kind($body),)*
         }
 
-        impl Kind {
+        impl MessageKind {
             /// All kinds.
-            pub const ALL: [Kind; [$($number),*].len()] = [$(Kind::$kind),*];
+            pub const ALL: [MessageKind; [$($number),*].len()] = [$(MessageKind::$kind),*];
 
-            /// The number on the wire: below 16 about the cluster, from 16 from clients, from 32 between nodes. 18 was a delete
-            /// before it became an operation, 35 a node's new incarnation before the membership log knew it; they stay free.
+            /// Returns the number used on the wire. Numbers below 16 are cluster messages, those
+            /// from 16 are client requests, and those from 32 are internode messages. 18 (formerly
+            /// delete) and 35 (formerly the announcement of a new incarnation) are reserved.
             pub fn number(self) -> u8 {
-                match self { $(Kind::$kind => $number,)* }
+                match self { $(MessageKind::$kind => $number,)* }
             }
 
-            pub(crate) fn from_number(number: u8) -> Option<Kind> {
-                match number { $($number => Some(Kind::$kind),)* _ => None }
+            pub(crate) fn from_number(number: u8) -> Option<MessageKind> {
+                match number { $($number => Some(MessageKind::$kind),)* _ => None }
             }
 
-            /// The roles that may send a request of this kind.
+            /// Returns the roles that may send a request of this kind.
             pub(crate) fn senders(self) -> &'static [Role] {
-                match self { $(Kind::$kind => $from,)* }
+                match self { $(MessageKind::$kind => $from,)* }
             }
 
-            /// Most bytes a tail of this kind may have, for a request and for a reply.
+            /// Returns the maximum tail size of a request or reply of this kind.
             pub(crate) fn tail_bytes_max(self, reply: bool) -> usize {
                 match (self, reply) {
                     $(
-                        (Kind::$kind, false) => messages!(@cap $($cap)?),
-                        (Kind::$kind, true) => messages!(@cap $($reply_cap)?),
+                        (MessageKind::$kind, false) => messages!(@cap $($cap)?),
+                        (MessageKind::$kind, true) => messages!(@cap $($reply_cap)?),
                     )*
                 }
             }
         }
 
         impl Request {
-            /// The kind it travels as.
-            pub fn kind(&self) -> Kind {
-                match self { $(Request::$kind(_) => Kind::$kind,)* }
+            /// Returns the message kind of the request.
+            pub fn kind(&self) -> MessageKind {
+                match self { $(Request::$kind(_) => MessageKind::$kind,)* }
             }
         }
 
         impl Frame {
-            /// The request in this frame.
+            /// Decodes the request in this frame.
             ///
             /// # Errors
-            /// It is a reply, or its header is malformed.
+            /// Fails if the frame is a reply or its header is malformed.
             pub fn request(&self) -> Result<(Envelope, Request), FrameError> {
                 if self.reply || self.failed {
                     return Err(FrameError::Direction);
                 }
                 match self.kind {
-                    $(Kind::$kind => {
-                        #[allow(unused_mut, reason = "without a tail nothing is put in")]
-                        let (envelope, mut body) = self.body::<_, $asked>()?;
+                    $(MessageKind::$kind => {
+                        #[allow(unused_mut, reason = "messages without a tail are not modified")]
+                        let (envelope, mut body) = self.body::<_, $body>()?;
                         $(body $(.$tail)+ = self.tail.clone();)?
                         Ok((envelope, Request::$kind(body)))
                     })*
                 }
             }
 
-            /// The reply in this frame and the epoch of its sender.
+            /// Decodes the reply in this frame and the sender's epoch.
             ///
             /// # Errors
-            /// It is a request, or its header is malformed.
+            /// Fails if the frame is a request or its header is malformed.
             pub fn reply(&self) -> Result<(Epoch, Reply), FrameError> {
                 if !self.reply {
                     return Err(FrameError::Direction);
@@ -116,9 +119,9 @@ macro_rules! messages {
                     return Ok((epoch, Reply::Failed(failure)));
                 }
                 match self.kind {
-                    $(Kind::$kind => {
+                    $(MessageKind::$kind => {
                         let (epoch, body) = self.body()?;
-                        #[allow(unused_mut, reason = "without a tail nothing is put in")]
+                        #[allow(unused_mut, reason = "messages without a tail are not modified")]
                         let mut reply = Reply::$reply(body);
                         $(if let Reply::$reply(body) = &mut reply {
                             body $(.$reply_tail)+ = self.tail.clone();
@@ -132,16 +135,17 @@ macro_rules! messages {
         /// Encodes a request.
         ///
         /// # Errors
-        /// [`FrameError::TooLong`] if a part is over its cap. Checked here too, so that a peer never has to cut us off.
+        /// [`FrameError::TooLong`] if a part exceeds its limit. The sender checks this so that the
+        /// peer does not have to close the connection.
         pub fn encode_request(
             id: u64,
             envelope: &Envelope,
             request: &Request,
-        ) -> Result<Encoded, FrameError> {
+        ) -> Result<EncodedFrame, FrameError> {
             match request {
                 $(Request::$kind(body) => {
                     let tail = messages!(@tail $(&body $(.$tail)+)?);
-                    encode(Kind::$kind, 0, id, &(envelope, body), tail)
+                    encode(MessageKind::$kind, 0, id, &(envelope, body), tail)
                 })*
             }
         }
@@ -149,18 +153,19 @@ macro_rules! messages {
         /// Encodes a reply to a request of this kind.
         ///
         /// # Errors
-        /// [`FrameError::TooLong`] if a part is over its cap, [`FrameError::Direction`] if the reply does not belong to the kind.
+        /// [`FrameError::TooLong`] if a part exceeds its limit, or [`FrameError::Direction`] if the
+        /// reply does not match the kind.
         pub fn encode_reply(
-            kind: Kind,
+            kind: MessageKind,
             id: u64,
             epoch: Epoch,
             reply: &Reply,
-        ) -> Result<Encoded, FrameError> {
+        ) -> Result<EncodedFrame, FrameError> {
             match (kind, reply) {
                 (_, Reply::Failed(body)) => {
-                    encode(kind, FLAG_REPLY | FLAG_FAILED, id, &(epoch, body), &NOTHING)
+                    encode(kind, FLAG_REPLY | FLAG_FAILED, id, &(epoch, body), &EMPTY_TAIL)
                 }
-                $((Kind::$kind, Reply::$reply(body)) => {
+                $((MessageKind::$kind, Reply::$reply(body)) => {
                     let tail = messages!(@tail $(&body $(.$reply_tail)+)?);
                     encode(kind, FLAG_REPLY, id, &(epoch, body), tail)
                 })*
@@ -170,97 +175,102 @@ macro_rules! messages {
     };
     (@cap) => { 0 };
     (@cap $cap:ident) => { $cap };
-    (@tail) => { &NOTHING };
+    (@tail) => { &EMPTY_TAIL };
     (@tail $tail:expr) => { $tail };
 }
 
-static NOTHING: Bytes = Bytes::new();
+static EMPTY_TAIL: Bytes = Bytes::new();
 
 messages! {
-    /// First on every lane: who I am. Until it is answered a peer does not count as up.
-    Hello = 1, ANYBODY: Hello => Welcome;
-    /// Are you there, and which view have you?
+    /// Identifies the sender. It is the first message on every channel, and a peer is not
+    /// considered up until it replies.
+    Hello = 1, ALL_ROLES: Hello => Welcome;
+    /// Checks liveness and exchanges view epochs.
     Ping = 2, NODES: Ping => Pong;
-    /// Give me your view.
-    View = 3, ANYBODY: ViewQuery => View { view <= VIEW_TAIL_BYTES_MAX };
-    /// How are you?
-    Status = 4, ANYBODY: StatusQuery => Status;
-    /// How does your repair stand?
+    /// Requests the current view.
+    View = 3, ALL_ROLES: ViewQuery => View { view <= VIEW_TAIL_BYTES_MAX };
+    /// Requests the node's status.
+    Status = 4, ALL_ROLES: StatusQuery => Status;
+    /// Requests the anti-entropy repair status.
     RepairStatus = 5, OPERATORS: RepairQuery => RepairStatus { partitions <= PARTITIONS_TAIL_BYTES_MAX };
-    /// Compare now.
+    /// Starts an anti-entropy repair immediately.
     RepairRun = 6, OPERATORS: RepairRun => RepairRun;
-    /// Give me your raw states.
-    Dump = 7, OPERATORS: Dump => Dumped { rows <= DUMP_TAIL_BYTES_MAX };
-    /// Change the ring.
-    Propose = 8, NODES_AND_OPERATORS: Propose { command <= PARTITIONS_TAIL_BYTES_MAX } => Proposed;
-    /// How do your moves go?
+    /// Requests raw stored states.
+    Dump = 7, OPERATORS: DumpRequest => Dumped { rows <= DUMP_TAIL_BYTES_MAX };
+    /// Proposes a ring change.
+    Propose = 8, NODES_AND_OPERATORS: ProposeRequest { command <= PARTITIONS_TAIL_BYTES_MAX } => Proposed;
+    /// Requests the progress of partition moves.
     Moves = 9, NODES_AND_OPERATORS: MovesQuery => Moves { moves <= PARTITIONS_TAIL_BYTES_MAX };
-    /// Create, alter or drop a bucket, or take over what I know of them. [`Role::may_ask`] asks for more, by what shall change.
-    BucketChange = 10, ANYBODY: BucketChange { registry <= REGISTRY_TAIL_BYTES_MAX } => BucketChanged;
-    /// Which buckets do you know?
-    Buckets = 11, ANYBODY: BucketsQuery => Buckets { registry <= REGISTRY_TAIL_BYTES_MAX };
-    /// What goes wrong on you, on purpose; or what shall?
+    /// Creates, alters or drops a bucket, or merges the sender's registry.
+    /// [`Role::may_send_request`] applies further checks depending on the change.
+    BucketChange = 10, ALL_ROLES: BucketChange { registry <= REGISTRY_TAIL_BYTES_MAX } => BucketChanged;
+    /// Requests the bucket registry.
+    Buckets = 11, ALL_ROLES: BucketsQuery => Buckets { registry <= REGISTRY_TAIL_BYTES_MAX };
+    /// Queries or replaces the injected faults.
     Faults = 12, OPERATORS: FaultsRequest => Faults;
-    /// Give me your rows as they are now.
-    Backup = 13, OPERATORS: Backup => BackedUp { rows <= DUMP_TAIL_BYTES_MAX };
-    /// What do you still hold of deleted data?
-    Remains = 14, OPERATORS: RemainsQuery => Remains;
-    /// Change a key. Nodes hand it over to an owner.
-    Write = 16, ANYBODY: Write { operation <= OPERATION_TAIL_BYTES_MAX } => Written { returned.reading <= STATE_TAIL_BYTES_MAX };
-    /// Read what there is.
-    Get = 17, ANYBODY: Get => Found { reading <= STATE_TAIL_BYTES_MAX };
-    /// Several of these, each about a key of its own.
-    Many = 19, USERS: Many { requests <= MANY_TAIL_BYTES_MAX } => Many { replies <= MANY_TAIL_BYTES_MAX };
-    /// Which keys have a value?
-    List = 20, USERS: List => Listed { keys <= KEYS_TAIL_BYTES_MAX };
-    /// What would happen to a request?
-    Explain = 21, USERS: Explain => Explained;
-    /// How long do others take to answer you?
-    Legs = 22, USERS: LegsQuery => Legs;
-    /// Change a strong key, if my token is good; or, between nodes, take a step of a transaction.
-    StrongWrite = 23, ANYBODY: StrongWrite { write.operation <= OPERATION_TAIL_BYTES_MAX } => Written;
-    /// Change these strong keys, all or none.
-    Transact = 24, USERS: Transact { parts <= TRANSACTION_TAIL_BYTES_MAX } => Many { replies <= MANY_TAIL_BYTES_MAX };
-    /// Join this state into yours.
-    Replicate = 32, NODES: Replicate { state <= STATE_TAIL_BYTES_MAX } => Replicated;
-    /// Give me your state of a key.
-    Fetch = 33, NODES: Fetch => Fetched { state <= STATE_TAIL_BYTES_MAX };
-    /// What do you remember of me?
-    Recall = 34, NODES: Recall => Recalled;
-    /// Which of our partitions differ?
-    CompareRoots = 36, NODES: CompareRoots { roots <= COMPARE_TAIL_BYTES_MAX } => Differing { which <= COMPARE_TAIL_BYTES_MAX };
-    /// Which places below these differ?
-    Compare = 37, NODES: Compare { hashes <= COMPARE_TAIL_BYTES_MAX } => Differing { which <= COMPARE_TAIL_BYTES_MAX };
-    /// Which keys in these leaves differ?
-    Entries = 38, NODES: Entries { fingerprints <= COMPARE_TAIL_BYTES_MAX } => Unmatched { entries <= COMPARE_TAIL_BYTES_MAX };
-    /// A message between voters.
-    Raft = 39, NODES: Raft { message <= VIEW_TAIL_BYTES_MAX } => Raft { message <= VIEW_TAIL_BYTES_MAX };
-    /// Give me your rows of a partition that I join.
-    Copy = 40, NODES: Copy => Copied { rows <= DUMP_TAIL_BYTES_MAX };
-    /// Which of these do you hold?
-    Covered = 41, NODES: Covered { rows <= COMPARE_TAIL_BYTES_MAX } => Covering { which <= COMPARE_TAIL_BYTES_MAX };
-    /// Several of the two above about replicas.
-    Batch = 43, NODES: Batch { requests <= MANY_TAIL_BYTES_MAX } => Batched { replies <= MANY_TAIL_BYTES_MAX };
-    /// What do you hold of this bucket?
-    Scan = 42, NODES: Scan => Scanned { rows <= KEYS_TAIL_BYTES_MAX };
-    /// A step of tombstone collection.
-    Collect = 44, NODES: Collect { floors <= FLOORS_TAIL_BYTES_MAX } => Collected { floors <= FLOORS_TAIL_BYTES_MAX };
+    /// Performs one step of a backup.
+    Backup = 13, OPERATORS: BackupRequest => BackedUp { rows <= DUMP_TAIL_BYTES_MAX };
+    /// Requests the residual records of deleted data.
+    Residual = 14, OPERATORS: ResidualQuery => Residual;
+    /// Writes a key. A node that is not an owner forwards the request to one.
+    Write = 16, ALL_ROLES: WriteRequest { operation <= OPERATION_TAIL_BYTES_MAX } => Written { returned.reading <= STATE_TAIL_BYTES_MAX };
+    /// Reads a key.
+    Get = 17, ALL_ROLES: GetRequest => Found { reading <= STATE_TAIL_BYTES_MAX };
+    /// Performs several independent reads and writes.
+    Many = 19, USERS: ManyRequest { requests <= MANY_TAIL_BYTES_MAX } => Many { replies <= MANY_TAIL_BYTES_MAX };
+    /// Lists the keys that have a value.
+    List = 20, USERS: ListRequest => Listed { keys <= KEYS_TAIL_BYTES_MAX };
+    /// Requests the execution plan for a key.
+    Explain = 21, USERS: ExplainRequest => Explained;
+    /// Requests the response latencies of the node's peers.
+    HopLatencies = 22, USERS: HopLatencyQuery => HopLatencies;
+    /// Writes a strong key with a fencing token or, between nodes, performs a transaction step.
+    StrongWrite = 23, ALL_ROLES: StrongWrite { write.operation <= OPERATION_TAIL_BYTES_MAX } => Written;
+    /// Writes several strong keys atomically.
+    Transact = 24, USERS: TransactRequest { parts <= TRANSACTION_TAIL_BYTES_MAX } => Many { replies <= MANY_TAIL_BYTES_MAX };
+    /// Merges a state into the receiver's replica.
+    Replicate = 32, NODES: ReplicateRequest { state <= STATE_TAIL_BYTES_MAX } => Replicated;
+    /// Requests the receiver's state of a key.
+    Fetch = 33, NODES: FetchRequest => Fetched { state <= STATE_TAIL_BYTES_MAX };
+    /// Announces a start of the sender and requests its last known start.
+    Recall = 34, NODES: RecallRequest => Recalled;
+    /// Compares the Merkle roots of the shared partitions.
+    CompareRoots = 36, NODES: CompareRootsRequest { roots <= COMPARE_TAIL_BYTES_MAX } => Differing { which <= COMPARE_TAIL_BYTES_MAX };
+    /// Compares the children of the given Merkle tree cells.
+    Compare = 37, NODES: CompareRequest { hashes <= COMPARE_TAIL_BYTES_MAX } => Differing { which <= COMPARE_TAIL_BYTES_MAX };
+    /// Compares the keys in the given Merkle tree leaves.
+    Entries = 38, NODES: EntriesRequest { fingerprints <= COMPARE_TAIL_BYTES_MAX } => Unmatched { entries <= COMPARE_TAIL_BYTES_MAX };
+    /// Carries a Raft message between voters.
+    Raft = 39, NODES: RaftRequest { message <= VIEW_TAIL_BYTES_MAX } => Raft { message <= VIEW_TAIL_BYTES_MAX };
+    /// Requests the rows of a partition that the sender is joining.
+    Copy = 40, NODES: CopyRequest => Copied { rows <= DUMP_TAIL_BYTES_MAX };
+    /// Checks which of the given rows the receiver has stored.
+    Covered = 41, NODES: CoverageRequest { rows <= COMPARE_TAIL_BYTES_MAX } => Covering { flags <= COMPARE_TAIL_BYTES_MAX };
+    /// Carries several replicate or fetch requests.
+    Batch = 43, NODES: InternodeBatch { requests <= MANY_TAIL_BYTES_MAX } => Batched { replies <= MANY_TAIL_BYTES_MAX };
+    /// Scans the receiver's rows of a bucket.
+    Scan = 42, NODES: ScanRequest => Scanned { rows <= KEYS_TAIL_BYTES_MAX };
+    /// Performs one step of tombstone garbage collection.
+    Collect = 44, NODES: GcRequest { watermarks <= WATERMARKS_TAIL_BYTES_MAX } => Collected { watermarks <= WATERMARKS_TAIL_BYTES_MAX };
 }
 
-impl Kind {
-    /// The first [`PROTOCOL`](crate::PROTOCOL) that has this kind: whoever speaks an older one is not sent it.
+impl MessageKind {
+    /// Returns the first [`PROTOCOL`](crate::PROTOCOL) version that supports this kind. It is never
+    /// sent to older peers.
     pub fn since(self) -> u16 {
         // Protocol 5 is the oldest supported one. Match on `self` here when a kind is added.
         5
     }
 
-    /// Whether it can be sent to somebody who speaks this protocol.
+    /// Checks that a peer with the given protocol version supports this kind.
     ///
     /// # Errors
     /// [`FrameError::TooNew`].
-    pub fn known_to(self, speaks: u16) -> Result<(), FrameError> {
+    pub fn check_supported(self, peer_protocol: u16) -> Result<(), FrameError> {
         match self.since() {
-            since if since > speaks => Err(FrameError::TooNew { kind: self, since, speaks }),
+            since if since > peer_protocol => {
+                Err(FrameError::TooNew { kind: self, since, peer_protocol })
+            }
             _ => Ok(()),
         }
     }

@@ -1,4 +1,4 @@
-//! The parts of a message, each with its length, so that a message can grow.
+//! Length-prefixed message parts, which allow messages to gain fields.
 //!
 //! ```text
 //!  0         4
@@ -7,23 +7,26 @@
 //!  +---------+------------------------+
 //! ```
 //!
-//! Postcard writes one field behind the other, without names. A later version may **append** fields to a part and do nothing
-//! else to it. An older reader stops where its own fields end and skips the rest. A newer reader finds an older part too short,
-//! and reads the missing fields as zeros: 0, false, none, empty, the first word of an enum. Protocol Buffers have the same
-//! rule. A new field therefore means with zero what its absence meant before.
+//! Postcard writes fields consecutively, without names. A later version may **append** fields to a
+//! part, but must not change it otherwise. An older reader ignores the trailing fields. A newer
+//! reader treats missing fields as zeros: 0, false, `None`, empty, or the first enum variant.
+//! Protocol Buffers use the same rule. The zero value of a new field must therefore preserve the
+//! previous behavior.
 //!
-//! Nothing can be said this way that could not be said before, because any sender may write the zeros itself.
+//! Zero padding does not admit any new input, because a sender could also write the zeros
+//! explicitly.
 
 use std::ops::DerefMut;
 
 use bytes::{Buf as _, Bytes};
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Bytes of the length before a part.
+/// The size of the length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// So many zeros stand in for fields that are not there. Longer than what any one version appends.
-const ABSENT_BYTES: usize = 256;
+/// The number of zero bytes that substitute for missing fields. It exceeds what any one version
+/// appends.
+const PADDING_BYTES: usize = 256;
 
 /// Appends a part.
 pub(crate) fn write<T, W>(part: &T, mut out: W) -> Result<W, postcard::Error>
@@ -31,15 +34,15 @@ where
     T: Serialize + ?Sized,
     W: Extend<u8> + DerefMut<Target = [u8]>,
 {
-    let at = out.len();
+    let start = out.len();
     out.extend([0; LENGTH_BYTES]);
     let mut out = postcard::to_extend(part, out)?;
-    let length = u32::try_from(out.len() - at - LENGTH_BYTES).expect("a part is below 4 GiB");
-    out[at..at + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+    let length = u32::try_from(out.len() - start - LENGTH_BYTES).expect("a part is below 4 GiB");
+    out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     Ok(out)
 }
 
-/// Appends a part that is encoded already.
+/// Appends a part that is already encoded.
 pub(crate) fn append(part: &[u8], mut out: Vec<u8>) -> Vec<u8> {
     let length = u32::try_from(part.len()).expect("a part is below 4 GiB");
     out.extend_from_slice(&length.to_le_bytes());
@@ -47,28 +50,28 @@ pub(crate) fn append(part: &[u8], mut out: Vec<u8>) -> Vec<u8> {
     out
 }
 
-/// Reads a part whose length is known, of this version or another.
+/// Decodes a part, without its length prefix, that was written by this or another version.
 pub(crate) fn read<T: DeserializeOwned>(part: &[u8]) -> Result<T, postcard::Error> {
     match postcard::from_bytes(part) {
         Err(postcard::Error::DeserializeUnexpectedEnd) => {
-            postcard::from_bytes(&[part, &[0; ABSENT_BYTES]].concat())
+            postcard::from_bytes(&[part, &[0; PADDING_BYTES]].concat())
         }
-        read => read,
+        result => result,
     }
 }
 
-/// Cuts off the first part; `None` if it is longer than what there is.
+/// Splits off the first part. Returns `None` if it is truncated.
 pub(crate) fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<LENGTH_BYTES>()?;
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }
 
-/// Reads the first part, and takes it off.
-pub(crate) fn take<T: DeserializeOwned>(left: &mut Bytes) -> Option<T> {
-    let (part, rest) = split(left)?;
-    let (read, taken) = (read(part).ok()?, left.len() - rest.len());
-    left.advance(taken);
-    Some(read)
+/// Decodes the first part and advances the buffer past it.
+pub(crate) fn take<T: DeserializeOwned>(remaining: &mut Bytes) -> Option<T> {
+    let (part, rest) = split(remaining)?;
+    let (value, consumed) = (read(part).ok()?, remaining.len() - rest.len());
+    remaining.advance(consumed);
+    Some(value)
 }
 
 #[cfg(test)]
@@ -78,14 +81,14 @@ mod tests {
     use super::*;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Before {
+    struct OldMessage {
         number: u64,
         name: String,
     }
 
-    /// The same message some versions later.
+    /// The same message in a later version.
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct After {
+    struct NewMessage {
         number: u64,
         name: String,
         is_new: bool,
@@ -94,15 +97,15 @@ mod tests {
         id: [u8; 16],
     }
 
-    fn written(part: &impl Serialize) -> Bytes {
-        write(part, Vec::new()).expect("plain data").into()
+    fn encoded(part: &impl Serialize) -> Bytes {
+        write(part, Vec::new()).expect("serializing to memory cannot fail").into()
     }
 
-    /// Each version reads what the other one writes, and what stands behind it.
+    /// Each version decodes the other's part and the data that follows it.
     #[test]
-    fn neighbouring_versions_understand_each_other() {
-        let before = || Before { number: 300, name: "a".into() };
-        let after = After {
+    fn adjacent_versions_decode_each_others_parts() {
+        let before = || OldMessage { number: 300, name: "a".into() };
+        let after = NewMessage {
             number: 300,
             name: "a".into(),
             is_new: true,
@@ -110,19 +113,20 @@ mod tests {
             list: vec![(1, "b".into())],
             id: [7; 16],
         };
-        let mut both: Bytes = [written(&after), written(&before())].concat().into();
+        let mut both: Bytes = [encoded(&after), encoded(&before())].concat().into();
         assert_eq!(take(&mut both), Some(before()));
-        let absent = After { is_new: false, since: None, list: Vec::new(), id: [0; 16], ..after };
+        let absent =
+            NewMessage { is_new: false, since: None, list: Vec::new(), id: [0; 16], ..after };
         assert_eq!(take(&mut both), Some(absent));
         assert!(both.is_empty());
     }
 
-    /// A part that is cut off is none, whatever its fields would be without the rest.
+    /// A truncated part is rejected even if zero padding would make it decodable.
     #[test]
-    fn a_part_that_is_cut_off_is_none() {
-        let whole = written(&Before { number: 300, name: "abc".into() });
-        for length in 0..whole.len() {
-            assert_eq!(take::<Before>(&mut whole.slice(..length)), None, "{length}");
+    fn truncated_part_is_rejected() {
+        let complete = encoded(&OldMessage { number: 300, name: "abc".into() });
+        for length in 0..complete.len() {
+            assert_eq!(take::<OldMessage>(&mut complete.slice(..length)), None, "{length}");
         }
     }
 }

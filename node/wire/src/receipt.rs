@@ -1,39 +1,39 @@
-//! Whether the receipt of an acknowledged write shows what the write asked for. Whoever records a history asks this of every
-//! receipt: the simulator and the load generator.
+//! Validates the receipt of an acknowledged write against the requested quorum. The simulator and
+//! the load generator check every receipt that they record.
 
 use std::collections::BTreeSet;
 
 use atoll_ring::Quorum;
 
-use crate::{Outcome, Receipt};
+use crate::{Receipt, ReplicaOutcome};
 
 impl Receipt {
-    /// What is wrong with it, if it came with an acknowledged write that asked for this.
-    pub fn untrue_of_write(&self, quorum: &Quorum) -> Option<&'static str> {
+    /// Returns a description of the violation if this receipt does not satisfy the write's quorum.
+    pub fn write_violation(&self, quorum: &Quorum) -> Option<&'static str> {
         let acks = |durable: bool| {
             let counts = move |outcome| match outcome {
-                Outcome::Durable => true,
-                Outcome::Written => !durable,
+                ReplicaOutcome::Durable => true,
+                ReplicaOutcome::Written => !durable,
                 _ => false,
             };
-            self.replicas.iter().filter(move |line| counts(line.outcome))
+            self.replicas.iter().filter(move |report| counts(report.outcome))
         };
-        let seats = |durable| {
-            let seats = acks(durable).map(|line| line.stands_in_for.unwrap_or(line.node));
-            seats.collect::<BTreeSet<u32>>().len()
+        let slots = |durable| {
+            let slots = acks(durable).map(|report| report.fallback_for.unwrap_or(report.node));
+            slots.collect::<BTreeSet<u32>>().len()
         };
-        let owners = acks(false).filter(|line| line.stands_in_for.is_none()).count();
-        let nodes: BTreeSet<u32> = self.replicas.iter().map(|line| line.node).collect();
-        if seats(false) < usize::from(quorum.w()) {
-            Some("shows too few seats")
-        } else if seats(true) < usize::from(quorum.dw()) {
+        let owners = acks(false).filter(|report| report.fallback_for.is_none()).count();
+        let nodes: BTreeSet<u32> = self.replicas.iter().map(|report| report.node).collect();
+        if slots(false) < usize::from(quorum.w()) {
+            Some("shows too few replica slots")
+        } else if slots(true) < usize::from(quorum.dw()) {
             Some("shows too few fsyncs")
         } else if owners < usize::from(quorum.pw()) {
             Some("shows too few owners")
         } else if nodes.len() < self.replicas.len() {
-            Some("names a node twice")
+            Some("lists a node twice")
         } else if self.hinted.iter().any(|owner| self.unhinted.contains(owner)) {
-            Some("calls an owner hinted and unhinted")
+            Some("lists an owner as both hinted and unhinted")
         } else {
             None
         }

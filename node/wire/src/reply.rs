@@ -1,148 +1,149 @@
-//! What may be answered.
+//! Reply messages.
 //!
-//! A reply carries the epoch of its sender and either the body that belongs to the request's kind or a
-//! [`Failure`]. Fields marked "tail" are the raw bytes behind the header.
+//! A reply carries the sender's epoch and either the body for the request's kind or a [`Failure`].
+//! Fields marked "Tail" are sent as raw bytes after the header.
 
-use atoll_antientropy::Floor;
+use atoll_antientropy::GcWatermark;
 use atoll_paxos::Ballot;
 use atoll_ring::Epoch;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BackupPage, Batched, BucketId, Collected, Covering, Dumped, Explained, Failure, FaultsReport,
-    LegsReport, Listed, ManyReply, MovesReport, Proposed, RaftReply, Remains, RepairReport, Role,
-    Roots, Scanned, Start, Times, Trace,
+    BackupPage, BatchReply, BucketId, CoverageReply, DumpReply, ExplainReply, Failure,
+    FaultsReport, GcReply, HopLatencyReport, ListReply, ManyReply, MovesReport, NodeStart,
+    ProposeReply, RaftReply, RepairReport, ResidualReport, Role, RootsDigest, ScanReply,
+    SparseHistogram, Trace,
 };
 
-/// A dot as it travels: the actor's node and incarnation, and the counter.
+/// The wire form of a dot: the actor's node and incarnation, and the counter.
 pub type DotParts = (u32, u32, u64);
 
-/// An answer.
+/// A reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// To a hello.
-    Welcome(Welcome),
-    /// To a ping.
+    /// Reply to `Hello`.
+    Welcome(HelloReply),
+    /// Reply to `Ping`.
     Pong(Pong),
-    /// To a view query.
+    /// Reply to a view query.
     View(ViewReply),
-    /// To a status query.
+    /// Reply to a status query.
     Status(Box<NodeStatus>),
-    /// To a write.
-    Written(Stored),
-    /// To a get.
-    Found(Found),
-    /// To many.
+    /// Reply to a write.
+    Written(WriteResponse),
+    /// Reply to a get.
+    Found(ReadResponse),
+    /// Reply to a multi-key request or a transaction.
     Many(ManyReply),
-    /// To a list.
-    Listed(Listed),
-    /// To a question what would happen.
-    Explained(Box<Explained>),
-    /// To a question how long others take to answer.
-    Legs(LegsReport),
-    /// To a replicate.
-    Replicated(Replicated),
-    /// To a fetch.
-    Fetched(Fetched),
-    /// To a batch.
-    Batched(Batched),
-    /// To a query for the state of repair.
+    /// Reply to a list request.
+    Listed(ListReply),
+    /// Reply to an explain request.
+    Explained(Box<ExplainReply>),
+    /// Reply to a hop latency query.
+    HopLatencies(HopLatencyReport),
+    /// Reply to a replicate request.
+    Replicated(ReplicateReply),
+    /// Reply to a fetch.
+    Fetched(FetchReply),
+    /// Reply to a batch.
+    Batched(BatchReply),
+    /// Reply to a repair status query.
     RepairStatus(RepairReport),
-    /// To a demand to compare.
+    /// Reply to a request to start a repair.
     RepairRun(RepairStarted),
-    /// To a dump.
-    Dumped(Dumped),
-    /// To a backup: a page.
+    /// Reply to a dump request.
+    Dumped(DumpReply),
+    /// Reply to a backup step.
     BackedUp(BackupPage),
-    /// To a question about faults, or a command.
+    /// Reply to a query or replacement of the fault list.
     Faults(Box<FaultsReport>),
-    /// To a proposal.
-    Proposed(Proposed),
-    /// To a query for moves.
+    /// Reply to a ring change proposal.
+    Proposed(ProposeReply),
+    /// Reply to a query for partition moves.
     Moves(MovesReport),
-    /// To a change of buckets.
-    BucketChanged(BucketChanged),
-    /// To a query for buckets.
-    Buckets(Buckets),
-    /// To a message between voters.
+    /// Reply to a bucket change.
+    BucketChanged(BucketChangeReply),
+    /// Reply to a query for the bucket registry.
+    Buckets(BucketsReply),
+    /// Reply to a Raft message.
     Raft(RaftReply),
-    /// To a copy: a page.
-    Copied(Dumped),
-    /// To a question about rows.
-    Covering(Covering),
-    /// To a step of tombstone collection.
-    Collected(Collected),
-    /// To the question what is left of deleted data.
-    Remains(Remains),
-    /// To a scan.
-    Scanned(Scanned),
-    /// To a recall.
-    Recalled(Recalled),
-    /// To a comparison of roots, or of places in a tree.
-    Differing(Differing),
-    /// To a comparison of entries.
-    Unmatched(Unmatched),
-    /// To anything.
+    /// Reply to a copy request: a page of rows.
+    Copied(DumpReply),
+    /// Reply to a coverage request.
+    Covering(CoverageReply),
+    /// Reply to a tombstone GC step.
+    Collected(GcReply),
+    /// Reply to a query for residual records.
+    Residual(ResidualReport),
+    /// Reply to a scan.
+    Scanned(ScanReply),
+    /// Reply to a start announcement.
+    Recalled(RecallReply),
+    /// Reply to a comparison of Merkle roots or cells.
+    Differing(CompareReply),
+    /// Reply to a comparison of Merkle leaf entries.
+    Unmatched(EntriesReply),
+    /// A failure, which can be the reply to any request.
     Failed(Box<Failure>),
 }
 
-/// The lane is open.
+/// Confirms that a channel is open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Welcome {
-    /// Who answers.
+pub struct HelloReply {
+    /// The responding node.
     pub node: u32,
-    /// Its cluster.
+    /// The node's cluster ID.
     pub cluster: [u8; 16],
-    /// The role in which it accepted the speaker.
+    /// The role in which the node accepted the caller.
     pub role: Role,
-    /// Which messages it understands, as in [`crate::Hello`].
-    pub speaks: u16,
+    /// The node's protocol version, as in [`crate::Hello`].
+    pub protocol: u16,
 }
 
-/// A sign of life.
+/// The reply to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pong {
-    /// Who answers.
+    /// The responding node.
     pub node: u32,
-    /// The [`Start::id`] of its process.
+    /// The [`NodeStart::id`] of its process.
     pub start_id: u64,
-    /// Its fence token, as in [`Replicated::fence`].
+    /// Its fence token, as in [`ReplicateReply::fence`].
     pub fence: u64,
-    /// It refuses all ballots up to this round; 0 = none.
-    pub round_floor: u32,
-    /// What it holds of the partitions that both own.
-    pub roots: Roots,
+    /// The node rejects all ballots up to this round; 0 = none.
+    pub min_round: u32,
+    /// A digest of its data in the partitions that both nodes own.
+    pub roots: RootsDigest,
     /// Milliseconds since 1970 by its wall clock.
     pub wall_ms: u64,
-    /// The digest of the buckets that it knows.
+    /// The digest of its bucket registry.
     pub buckets: u64,
 }
 
-/// A bucket is as was asked, on stable storage where it is known.
+/// Confirms a bucket change. The change is on stable storage on every node that acknowledged it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BucketChanged {
-    /// Which bucket; zeros when a registry was taken over.
+pub struct BucketChangeReply {
+    /// The bucket ID; zero for a registry merge.
     pub bucket: BucketId,
-    /// Whether it was not so before.
+    /// False if the request changed nothing.
     pub changed: bool,
-    /// The nodes that know it so by now.
-    pub known: Vec<u32>,
-    /// The members that do not yet: they will hear of it from any of the others.
+    /// The nodes that have acknowledged the change.
+    pub acknowledged: Vec<u32>,
+    /// The members that have not. They will receive the change through gossip.
     pub missing: Vec<u32>,
 }
 
-/// All buckets that a node knows.
+/// A node's bucket registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Buckets {
-    /// The digest of them.
+pub struct BucketsReply {
+    /// The digest of the registry.
     pub digest: u64,
-    /// Tail: the [`crate::bucket::Registry`]; empty if the asker knows the same.
+    /// Tail: the [`crate::bucket::Registry`]; empty if the caller's digest matches.
     #[serde(skip)]
     pub registry: Bytes,
 }
 
-/// A view.
+/// The reply to a view query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewReply {
     /// Tail: the [`atoll_ring::Update`] in postcard.
@@ -150,7 +151,7 @@ pub struct ViewReply {
     pub view: Bytes,
 }
 
-/// How a node is.
+/// The status and statistics of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
     /// The node.
@@ -165,158 +166,166 @@ pub struct NodeStatus {
     pub uptime_ms: u64,
     /// Milliseconds since 1970 by its wall clock; shown so that a clock that is off can be seen.
     pub wall_ms: u64,
-    /// By how many milliseconds it is ahead of the middle of all clocks that the node has compared.
+    /// The offset of its clock from the median of all clocks that it has compared, in milliseconds.
     pub clock_ahead_ms: i64,
-    /// Why the node takes no writes that go by time; empty = it does.
+    /// The reason why the node rejects timestamp-based writes; empty if it accepts them.
     pub clock_problem: String,
-    /// Resident memory in bytes; 0 where the system does not tell.
+    /// Resident memory in bytes; 0 if unavailable.
     pub resident_bytes: u64,
-    /// Microseconds of processor time this process has used; 0 where the system does not tell.
+    /// CPU time used by the process, in microseconds; 0 if unavailable.
     pub cpu_micros: u64,
-    /// Rows in the data keyspace, tombstones included; an estimate of the storage engine.
+    /// The storage engine's estimate of the rows in the data keyspace, including tombstones.
     pub keys: u64,
     /// Bytes on disk.
     pub disk_bytes: u64,
-    /// Bytes free for it on the disk; 0 where the system does not tell.
+    /// Free disk space in bytes; 0 if unavailable.
     pub free_bytes: u64,
-    /// Why the node takes no writes; empty = it does.
+    /// The reason why the node is read-only; empty if it accepts writes.
     pub read_only: String,
-    /// When its certificate expires, milliseconds since 1970; 0 = not known.
+    /// The expiry time of its certificate in milliseconds since 1970; 0 if unknown.
     pub certificate_expires_ms: u64,
-    /// Why the certificate that lies on its disk cannot take the place of the one it shows; empty = it need not, or has.
+    /// The reason why the certificate on disk cannot replace the one in use; empty if there is no
+    /// problem.
     pub certificate_problem: String,
     /// Number of the last commit that is on stable storage.
     pub durable_sequence: u64,
-    /// What the node waits for before it serves anybody; empty = it serves.
-    pub rising: String,
-    /// Why the node doubted what it holds when it started; empty = it did not.
-    pub doubt: String,
-    /// Partitions of which its answers do not count, because it has not been compared with every other owner.
-    pub partitions_in_doubt: u32,
-    /// Keys of which its answers do not count, because its record was damaged.
-    pub keys_in_doubt: u64,
-    /// Keys that are deleted and remembered as such.
+    /// The condition that the node is waiting for before it serves requests; empty if it is
+    /// serving.
+    pub starting_reason: String,
+    /// The reason why the node marked its data as unverified at startup; empty if it did not.
+    pub recovery_reason: String,
+    /// The number of partitions for which its responses do not count, because they have not been
+    /// compared with every other owner.
+    pub unverified_partitions: u32,
+    /// The number of keys for which its responses do not count, because the record was corrupt.
+    pub unverified_keys: u64,
+    /// The number of tombstones.
     pub tombstones: u64,
-    /// Records that the running scrub has read, and how many there were when it began.
+    /// The number of records that the current scrub has read, and the total when it started.
     pub scrubbed: (u64, u64),
     /// Full scrubs since the start.
     pub scrubs: u64,
-    /// Hints kept for others.
+    /// The number of hints stored for other nodes.
     pub hints: u64,
-    /// Bytes of them.
+    /// The total size of the hints in bytes.
     pub hint_bytes: u64,
-    /// Hints that could not be kept because of a bound.
+    /// Hints rejected because of a storage limit.
     pub hints_refused: u64,
-    /// Damaged records met since the start.
+    /// Corrupt records found since the start.
     pub corrupt_records: u64,
-    /// Keys that a read repair has mended since the start.
+    /// Keys fixed by read repair since the start.
     pub repaired: u64,
-    /// Keys that were found different by a comparison of trees, and mended, since the start.
+    /// Keys fixed by anti-entropy repair since the start.
     pub exchanged: u64,
-    /// Milliseconds since the partition that was compared least lately was last found equal, or made equal, with another
-    /// owner; `u64::MAX` = never since the start.
+    /// Milliseconds since the least recently compared partition was last in sync with another
+    /// owner; `u64::MAX` if it has not been since the start.
     pub compared_ms_ago: u64,
-    /// Requests coordinated since the start: puts and deletes, gets.
+    /// Puts and deletes coordinated since the start.
     pub writes: u64,
     /// Gets coordinated since the start.
     pub reads: u64,
-    /// Questions put to one owner more because another was slower than usual, since the start.
+    /// Hedged (speculative) requests sent since the start.
     pub hedges: u64,
-    /// How long puts and deletes took that it has coordinated and answered as asked, from their arrival to the answer, since
-    /// the start.
-    pub write_times: Times,
-    /// How long gets took, likewise.
-    pub read_times: Times,
-    /// Requests that it has coordinated and could not answer as asked, because too few owners answered or time was over,
-    /// since the start.
+    /// Latencies of the successful puts and deletes coordinated since the start, from arrival to
+    /// reply.
+    pub write_times: SparseHistogram,
+    /// Latencies of the successful gets, measured in the same way.
+    pub read_times: SparseHistogram,
+    /// Requests coordinated since the start that failed because too few owners responded or the
+    /// deadline passed.
     pub unmet: u64,
-    /// Gets in which an owner answered with less than was found, since the start. Owners that were not needed for the answer
-    /// do not count, so a get with r = 1 never does.
+    /// Gets since the start in which an owner returned stale data. Only owners that were needed for
+    /// the quorum count, so a get with r = 1 never does.
     pub reads_behind: u64,
-    /// What it knows of the other nodes.
+    /// The status of the other nodes, as seen by this node.
     pub peers: Vec<PeerStatus>,
     /// Reachable nodes with which it has not synchronized since its start. It is ready when there
     /// are none.
-    pub unheard: Vec<u32>,
+    pub unconfirmed: Vec<u32>,
     /// Unreachable nodes without which it cannot count towards some strong and strict quorums.
     pub waits_for: Vec<u32>,
     /// Tombstones removed since the start.
     pub collected: u64,
     /// Expired values that it has deleted since the start.
     pub expired: u64,
-    /// How long its oldest tombstones have waited for a round, at most since the start; 0 = none wait.
-    pub collection_lag_ms: u64,
-    /// What they wait for, for people; empty = only for the next round.
-    pub collection_obstacle: String,
-    /// Key ranges that are quarantined because stored data was damaged.
+    /// The age of the oldest tombstones awaiting a GC round, capped at the uptime; 0 if there are
+    /// none.
+    pub gc_lag_ms: u64,
+    /// A human-readable reason why GC is blocked; empty if tombstones only await the next round.
+    pub gc_blocked_reason: String,
+    /// Key ranges that are quarantined because stored data was corrupt.
     pub quarantined_ranges: u64,
 }
 
-/// What a node knows of another.
+/// The status of a peer, as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerStatus {
-    /// The other.
+    /// The peer's node ID.
     pub node: u32,
-    /// Whether it has answered lately.
+    /// True if the peer has responded recently.
     pub up: bool,
     /// Smoothed round trip in microseconds, 0 = never measured.
     pub round_trip_micros: u32,
-    /// Hints kept for it.
+    /// The number of hints stored for the peer.
     pub hints: u64,
-    /// Why it counts as down, for people.
+    /// A human-readable reason why the peer is considered down.
     pub reason: String,
 }
 
-/// A write is stored as asked.
+/// The reply to a successful write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stored {
-    /// Token of the request's context plus the write's own event, never more.
+pub struct WriteResponse {
+    /// A context token that covers exactly the request's context and this write's dot.
     pub context: Bytes,
-    /// The same and what the session had seen before; empty without a session.
+    /// The same, merged with the session's earlier context; empty without a session.
     pub session: Bytes,
-    /// The write's own event.
+    /// The dot of this write.
     pub dot: DotParts,
-    /// Who answered.
+    /// The replicas that responded.
     pub receipt: Receipt,
-    /// Empty unless [`Write::returning`](crate::Write::returning) asked for it. Also empty for a strong key, inside a
-    /// [`Many`](crate::Many).
-    pub returned: Returned,
+    /// Empty unless [`WriteRequest::returning`](crate::WriteRequest::returning) was set. Also empty
+    /// for a strong key, inside a [`ManyRequest`](crate::ManyRequest).
+    pub returned: ReturnedValue,
 }
 
-/// The coordinator's copy of a key right after a change. It lacks concurrent changes that have not arrived there yet.
+/// The coordinator's copy of a key immediately after a write. It excludes concurrent writes that
+/// have not yet reached the coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Returned {
-    /// Elements of sets and names in maps that the change added.
+pub struct ReturnedValue {
+    /// The number of set elements and map fields that the write added.
     pub added: u32,
-    /// Those that it removed.
+    /// The number that it removed.
     pub removed: u32,
-    /// Tail: the canonical bytes of a reading; empty = nothing is returned.
+    /// Tail: the canonical encoding of the value; empty if nothing is returned.
     #[serde(skip)]
     pub reading: Bytes,
 }
 
-/// What a read found. Nothing to be shown and an empty context: never written; nothing and a context: deleted, or over.
+/// The reply to a successful read. If there is no value, an empty context means that the key was
+/// never written, and a nonempty one that it was deleted or has expired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
-    /// Token of the joined context: covers everything shown here and all that it replaced.
+pub struct ReadResponse {
+    /// A token for the merged context, which covers the returned values and all that they
+    /// superseded.
     pub context: Bytes,
-    /// Who answered.
+    /// The replicas that responded.
     pub receipt: Receipt,
-    /// Tail: the canonical bytes of a reading; `antientropy` says how.
+    /// Tail: the canonical encoding of the value, as defined by `antientropy`.
     #[serde(skip)]
     pub reading: Bytes,
 }
 
-/// A state is joined.
+/// Acknowledges that a replica has merged a state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replicated {
-    /// It is fsynced.
+pub struct ReplicateReply {
+    /// True if the state is fsynced.
     pub durable: bool,
-    /// What was done for it, if that was asked.
+    /// The replica's trace, if requested.
     pub trace: Option<Box<Trace>>,
-    /// The replica has lost memory, and may be no owner any more: it counts as a fallback. Of a strong key: it may not vote yet.
+    /// True if the replica has lost data and may no longer be an owner, so it counts as a fallback.
+    /// For a strong key: the replica may not vote yet.
     pub may_be_outdated: bool,
-    /// Of a strong key: this ballot was promised, and what came is older. It was not taken in.
+    /// For a strong key: the higher ballot that the replica has promised. The state was rejected.
     pub promised: Option<Ballot>,
     /// The replica's fence token. It changes when the replica starts and when a peer announces a
     /// start. A coordinator that sees a new token repeats the round.
@@ -325,233 +334,245 @@ pub struct Replicated {
 
 /// The state of a key at one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fetched {
-    /// Whether the replica has a record, be it a tombstone; a fallback, whether it holds a hint.
-    pub known: bool,
-    /// Whether the replica may once have known more.
-    pub doubt: Doubt,
-    /// What was done for it, if that was asked.
+pub struct FetchReply {
+    /// True if the replica has a record, including a tombstone. For a fallback: true if it holds a
+    /// hint.
+    pub exists: bool,
+    /// Indicates whether the replica may have lost data for this key.
+    pub recovery_status: RecoveryStatus,
+    /// The replica's trace, if requested.
     pub trace: Option<Box<Trace>>,
-    /// The state has so many bytes, which is more than was wanted, and is left out; 0 = it is here.
-    pub longer: u32,
-    /// The state is the one that the asker holds ([`held`](crate::Fetch::held)), and is left out.
-    pub same: bool,
-    /// Of a strong key: this ballot was promised, which is above the one that was asked for. That one was not.
+    /// The size of the state if it was omitted for exceeding the requested limit; otherwise 0.
+    pub omitted_bytes: u32,
+    /// True if the state was omitted because it matches the caller's
+    /// [`known_digest`](crate::FetchRequest::known_digest).
+    pub digest_matches: bool,
+    /// For a strong key: the higher ballot that the replica has already promised. The requested
+    /// ballot was rejected.
     pub promised: Option<Ballot>,
-    /// Of a strong key: the record was copied during recovery, so holding it is not a vote for it.
+    /// For a strong key: the record was copied during recovery, so holding it is not a vote for it.
     pub copied: bool,
-    /// The replica's fence token, as in [`Replicated::fence`].
+    /// The replica's fence token, as in [`ReplicateReply::fence`].
     pub fence: u64,
-    /// The floor that holds for the key at this owner.
-    pub floor: Floor,
-    /// Tail: the canonical bytes of the state; empty if not known.
+    /// The GC watermark that applies to the key on this owner.
+    pub watermark: GcWatermark,
+    /// Tail: the canonical encoding of the state; empty if there is no record.
     #[serde(skip)]
     pub state: Bytes,
 }
 
-/// Why a replica may have known more of a key than it says. What it says can be joined in any case.
+/// Indicates whether a replica's response may be missing data. The returned state is always safe to
+/// merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Doubt {
-    /// It has not: the answer counts.
-    No,
-    /// It has not synchronized with enough owners since its start. The answer counts as that of a
-    /// fallback.
-    Unheard,
-    /// It has lost memory, and was not compared with all other owners since. The answer does not count.
-    Forgetful,
-    /// Its record of the key was damaged. The answer does not count.
-    Damaged,
-    /// Since its start it has synchronized with enough owners to hold every write that a majority
-    /// acknowledged, but not with all. The answer counts unless the read must see weaker writes.
+pub enum RecoveryStatus {
+    /// The replica is not missing data. The response counts.
+    Verified,
+    /// The replica has not synchronized with enough owners since its start. The response counts as
+    /// that of a fallback.
+    Unconfirmed,
+    /// The replica has lost data and has not yet been compared with all other owners. The response
+    /// does not count.
+    Recovering,
+    /// The replica's record of the key was corrupt. The response does not count.
+    Corrupt,
+    /// Since its start, the replica has synchronized with enough owners to hold every write that a
+    /// majority acknowledged, but not with all. The response counts unless the read must see weaker
+    /// writes.
     Partial,
 }
 
-impl Doubt {
-    /// All of them.
-    pub const ALL: [Doubt; 5] =
-        [Doubt::No, Doubt::Unheard, Doubt::Forgetful, Doubt::Damaged, Doubt::Partial];
+impl RecoveryStatus {
+    /// All statuses.
+    pub const ALL: [RecoveryStatus; 5] = [
+        RecoveryStatus::Verified,
+        RecoveryStatus::Unconfirmed,
+        RecoveryStatus::Recovering,
+        RecoveryStatus::Corrupt,
+        RecoveryStatus::Partial,
+    ];
 }
 
-/// Who took part in an answer, and how.
+/// A record of which replicas participated in a request and how each responded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
-    /// Epoch of the view it was planned and counted with.
+    /// The epoch of the view used to plan the request and count its quorum.
     pub epoch: Epoch,
-    /// The node that coordinated.
+    /// The coordinating node.
     pub coordinator: u32,
-    /// Owners asked to take part.
+    /// The number of participating owners.
     pub n: u8,
-    /// Answers needed.
+    /// The number of responses required.
     pub needed: u8,
-    /// Of those, from owners: pr or pw.
+    /// The number of responses required from owners: pr or pw.
     pub owners_needed: u8,
-    /// Of those, fsynced; 0 for reads.
+    /// The number of fsynced acknowledgements required; 0 for reads.
     pub durable_needed: u8,
-    /// One line per owner, in the order of the view, then one per fallback that was asked.
+    /// One report per owner, in view order, followed by one per contacted fallback.
     pub replicas: Vec<ReplicaReport>,
-    /// Owners for which a hint is kept, at the coordinator or at a fallback.
+    /// Owners for which the coordinator or a fallback stored a hint.
     pub hinted: Vec<u32>,
-    /// Owners that missed the write and for which no hint could be kept, because of the bound on hints.
+    /// Owners that missed the write and have no hint, because the hint limit was reached.
     pub unhinted: Vec<u32>,
-    /// Owners to which the joined state is being sent, because theirs was behind.
+    /// Stale owners to which read repair is sending the merged state.
     pub repaired: Vec<u32>,
-    /// What was done for it on each node, if that was asked.
+    /// The trace from all nodes, if requested.
     pub trace: Option<Box<Trace>>,
-    /// What the owners have agreed on, if the key is strong.
-    pub agreed: Option<Box<Agreement>>,
+    /// The consensus result, for a strong key.
+    pub consensus: Option<Box<ConsensusResult>>,
 }
 
-/// What the owners of a strong key have agreed on.
+/// The result of consensus on a strong key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Agreement {
-    /// The revision of the value that is there now; 0: there never was one.
+pub struct ConsensusResult {
+    /// The revision of the current value; 0 if the key never had one.
     pub revision: u64,
-    /// That of the value before it; 0: there was none. None = the answer does not say.
-    pub before: Option<u64>,
-    /// The sum, if the request has added something.
+    /// The revision of the previous value; 0 if there was none, `None` if not reported.
+    pub previous_revision: Option<u64>,
+    /// The resulting sum, if the request was an increment.
     pub sum: Option<i64>,
-    /// Under which ballot.
+    /// The ballot under which the value was chosen.
     pub ballot: Ballot,
     /// Round trips between the coordinator and the owners.
     pub round_trips: u8,
 }
 
 impl Receipt {
-    /// What the answer stands for, as far as the request's settings decide it.
-    pub fn promise(&self) -> Promise {
+    /// Returns the consistency guarantee that follows from the request's settings.
+    pub fn guarantee(&self) -> Guarantee {
         match self.owners_needed {
-            _ if self.agreed.is_some() => Promise::Linearizable,
-            0 => Promise::Eventual,
-            // r + w > n, and no answer that is no owner's: design, section 1
-            counted => Promise::Strict { meets: self.n.saturating_sub(counted) + 1 },
+            _ if self.consensus.is_some() => Guarantee::Linearizable,
+            0 => Guarantee::Eventual,
+            // r + w > n, counting only owners; see docs/concepts/guarantees.md.
+            counted => Guarantee::Strict { overlaps_with: self.n.saturating_sub(counted) + 1 },
         }
     }
 }
 
-/// What an answer stands for.
+/// The consistency guarantee of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Promise {
-    /// Answers of this request and of one on the other side have an owner in common, if that one waits for at least so
-    /// many owners: a read with r + w > n sees the write.
+pub enum Guarantee {
+    /// The quorum overlaps with that of any opposite request (read or write) that waits for at
+    /// least `overlaps_with` owners, so a read with r + w > n sees the write.
     Strict {
-        /// Owners that the other request must have waited for.
-        meets: u8,
+        /// The minimum number of owners that the other request must have waited for.
+        overlaps_with: u8,
     },
-    /// A fallback may have counted. What was written will be seen some time.
+    /// A fallback may have counted towards the quorum. Writes become visible eventually.
     Eventual,
-    /// As if there were one copy: whoever asks after this answer sees what it says, or something newer.
+    /// Any request that starts after this reply sees the same or a newer value.
     Linearizable,
 }
 
-impl Promise {
-    /// The word for people and JSON.
-    pub fn word(self) -> &'static str {
+impl Guarantee {
+    /// Returns the label used in text and JSON output.
+    pub fn as_str(self) -> &'static str {
         match self {
-            Promise::Strict { .. } => "strict",
-            Promise::Eventual => "eventual",
-            Promise::Linearizable => "linearizable",
+            Guarantee::Strict { .. } => "strict",
+            Guarantee::Eventual => "eventual",
+            Guarantee::Linearizable => "linearizable",
         }
     }
 }
 
-/// What one replica did.
+/// The result of a request on one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
     /// The replica.
     pub node: u32,
-    /// The owner it stands in for, if it is a fallback.
-    pub stands_in_for: Option<u32>,
-    /// What it did.
-    pub outcome: Outcome,
-    /// Microseconds from the start of the request at its coordinator to the answer.
+    /// For a fallback, the owner that it substitutes for.
+    pub fallback_for: Option<u32>,
+    /// The replica's outcome.
+    pub outcome: ReplicaOutcome,
+    /// Microseconds from the start of the request on the coordinator to the replica's response.
     pub micros: u32,
 }
 
-/// What a replica did until the client was answered.
+/// The state of a request on one replica at the time of the reply to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// Has it on stable storage.
+pub enum ReplicaOutcome {
+    /// The write is on stable storage.
     Durable,
-    /// Has it, not yet fsynced.
+    /// The write is applied but not yet fsynced.
     Written,
-    /// Answered a read with all that was found.
+    /// The replica returned up-to-date data.
     Current,
-    /// Answered a read with less than was found.
+    /// The replica returned stale data.
     Behind,
-    /// Was not needed, and not asked.
-    NotAsked,
-    /// Has not answered yet.
+    /// The replica was not needed and not contacted.
+    NotContacted,
+    /// The replica has not responded yet.
     Pending,
-    /// Was known to be unreachable.
+    /// The replica was known to be unreachable.
     Down,
-    /// Did not answer in time.
+    /// The replica did not respond in time.
     Silent,
-    /// Has a damaged record.
+    /// The replica's record is corrupt.
     Corrupt,
-    /// Refused.
+    /// The replica rejected the request.
     Refused,
-    /// Is a fallback and holds nothing of the key: no answer, and no not-found.
-    KnowsNothing,
-    /// Is a fallback and may keep no more hints for this owner.
+    /// The fallback has no data for the key. This counts neither as a response nor as "not found".
+    NoData,
+    /// The fallback has reached its limit on hints for this owner.
     HintsFull,
-    /// Answered a read, but may have lost something of this key; what it holds was joined, and did not count. Or it has stored a
-    /// write, but has lost memory and may be no owner any more, so that did not count.
-    InDoubt,
+    /// The response did not count towards the quorum. For a read, the replica may have lost data
+    /// for this key, although its state was merged. For a write, the replica stored it, but has
+    /// lost data and may no longer be an owner.
+    Unverified,
 }
 
-impl Outcome {
-    /// The word for people and JSON.
-    pub fn word(self) -> &'static str {
+impl ReplicaOutcome {
+    /// Returns the label used in text and JSON output.
+    pub fn as_str(self) -> &'static str {
         match self {
-            Outcome::Durable => "durable",
-            Outcome::Written => "written",
-            Outcome::Current => "current",
-            Outcome::Behind => "behind",
-            Outcome::NotAsked => "not asked",
-            Outcome::Pending => "pending",
-            Outcome::Down => "down",
-            Outcome::Silent => "silent",
-            Outcome::Corrupt => "corrupt",
-            Outcome::Refused => "refused",
-            Outcome::KnowsNothing => "knows nothing",
-            Outcome::HintsFull => "hint store full",
-            Outcome::InDoubt => "in doubt",
+            ReplicaOutcome::Durable => "durable",
+            ReplicaOutcome::Written => "written",
+            ReplicaOutcome::Current => "current",
+            ReplicaOutcome::Behind => "behind",
+            ReplicaOutcome::NotContacted => "not contacted",
+            ReplicaOutcome::Pending => "pending",
+            ReplicaOutcome::Down => "down",
+            ReplicaOutcome::Silent => "silent",
+            ReplicaOutcome::Corrupt => "corrupt",
+            ReplicaOutcome::Refused => "refused",
+            ReplicaOutcome::NoData => "no data",
+            ReplicaOutcome::HintsFull => "hint store full",
+            ReplicaOutcome::Unverified => "unverified",
         }
     }
 }
 
-/// Comparisons have been put first in line.
+/// Confirms that repairs were moved to the front of the queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairStarted {
-    /// How many partitions.
+    /// The number of partitions to repair.
     pub partitions: u32,
 }
 
 /// The reply to the announcement of a start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recalled {
-    /// Another process serves under the name of the one that asks, and still answers.
-    pub elsewhere: bool,
+pub struct RecallReply {
+    /// True if another process with the caller's node ID is still responding.
+    pub is_duplicate: bool,
     /// The sender's start with the highest number that this node knew before.
-    pub start: Start,
+    pub start: NodeStart,
     /// This node has promised no ballot of a higher round, for any key.
     pub round: u32,
 }
 
-/// Which of the things compared are different.
+/// The result of comparing Merkle roots or cells.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Differing {
-    /// Tail: 16 bits per place asked about, one for each child, the lowest first; behind those for roots the depths of the
-    /// trees that differ.
+pub struct CompareReply {
+    /// Tail: 16 bits per requested cell, one for each child that differs, lowest first. For roots,
+    /// the depths of the differing trees follow.
     #[serde(skip)]
     pub which: Bytes,
 }
 
-/// Which entries have no equal on the other side.
+/// The Merkle leaf entries that exist on only one side.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unmatched {
-    /// Tail: places of the asker's fingerprints that are not here, and the keys of those here that the asker has not;
-    /// `antientropy` says how.
+pub struct EntriesReply {
+    /// Tail: the indexes of the caller's fingerprints that the receiver lacks, and the receiver's
+    /// keys that the caller lacks. `antientropy` defines the encoding.
     #[serde(skip)]
     pub entries: Bytes,
 }

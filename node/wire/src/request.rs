@@ -1,185 +1,193 @@
-//! What may be asked.
+//! Request messages.
 //!
-//! Every request travels with an [`Envelope`]: what is true of all of them. Fields marked "tail" are the raw bytes
-//! behind the header and are never copied by the codec.
+//! Every request has an [`Envelope`] with the common fields. Fields marked "Tail" are sent as raw
+//! bytes after the header and are never copied by the codec.
 
-use atoll_antientropy::Floor;
+use atoll_antientropy::GcWatermark;
 use atoll_antientropy::Operation;
-use atoll_paxos::{Ballot, Condition};
+use atoll_paxos::{Ballot, ChangeCondition};
 use atoll_ring::{Epoch, QuorumRequest};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     AccessChange, BucketId, DotParts, Role,
-    bucket::{Alteration, Creation},
+    bucket::{BucketSpec, PropertyUpdate},
 };
 
-/// What every request carries, whatever it asks.
+/// The fields common to all requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The view the sender planned with.
+    /// The epoch of the view that the sender used for planning.
     pub epoch: Epoch,
-    /// Milliseconds left of the whole request when it was sent. The receiver drops the work when they are over.
-    pub left_ms: u32,
-    /// The same for every hop and repetition of one operation; drawn at random by the client.
+    /// The time remaining until the deadline when the request was sent, in milliseconds. The
+    /// receiver abandons the request when it has elapsed.
+    pub remaining_ms: u32,
+    /// The operation ID, chosen at random by the client. It is the same for every hop and retry.
     pub operation: u128,
-    /// The bucket spoken about.
+    /// The target bucket.
     pub bucket: BucketId,
-    /// Whoever works on it notes its steps, see [`crate::Trace`].
+    /// If true, every node records its steps; see [`crate::Trace`].
     pub trace: bool,
-    /// The role the sender speaks in; must be in its certificate.
+    /// The role in which the sender acts. Its certificate must contain this role.
     pub role: Role,
 }
 
-/// Which of the streams to a peer: traffic of one class does not hold up another.
+/// A traffic class with its own stream to each peer, so that one class does not block another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Lane {
-    /// Pings, views, status: small and never late.
+pub enum Channel {
+    /// Small, latency-sensitive messages: pings, views and status.
     Control,
-    /// What a client is waiting for.
+    /// Traffic that a client is waiting for.
     Request,
-    /// Hints and repair: may wait.
+    /// Background traffic: hints and repair.
     Bulk,
 }
 
-impl Lane {
-    /// All lanes, in the order of their index.
-    pub const ALL: [Lane; 3] = [Lane::Control, Lane::Request, Lane::Bulk];
+impl Channel {
+    /// All channels, in index order.
+    pub const ALL: [Channel; 3] = [Channel::Control, Channel::Request, Channel::Bulk];
 }
 
-/// Who opens this lane.
+/// Opens a channel and identifies the caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Which lane the stream shall be.
-    pub lane: Lane,
-    /// The node that speaks, if it is one. Its certificate must name it.
+    /// The channel that this stream carries.
+    pub channel: Channel,
+    /// The caller's node ID, if it is a node. It must match the certificate.
     pub node: Option<u32>,
-    /// The cluster the speaker belongs to, if it knows.
+    /// The caller's cluster ID, if known.
     pub cluster: Option<[u8; 16]>,
-    /// Which messages it understands: its [`PROTOCOL`](crate::PROTOCOL).
-    pub speaks: u16,
+    /// The caller's [`PROTOCOL`](crate::PROTOCOL) version.
+    pub protocol: u16,
 }
 
-/// A sign of life.
+/// A heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ping {
     /// The sender.
     pub node: u32,
-    /// The sender's current start; the default until the receiver has answered its [`Recall`].
-    pub start: Start,
-    /// What the sender holds of the partitions that both own.
-    pub roots: Roots,
-    /// The digest of the buckets that the sender knows.
+    /// The sender's current start; the default until the receiver has answered its
+    /// [`RecallRequest`].
+    pub start: NodeStart,
+    /// A digest of the sender's data in the partitions that both nodes own.
+    pub roots: RootsDigest,
+    /// The digest of the sender's bucket registry.
     pub buckets: u64,
 }
 
 /// Identifies one start of a node. The default value means "no start".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Start {
+pub struct NodeStart {
     /// Counts the starts of the data directory, from 1. It repeats after a rollback.
     pub number: u64,
     /// Drawn at random for each start.
     pub id: u64,
 }
 
-/// The trees of all partitions that two nodes share, in one number. Equal numbers under the same epoch: equal states, so
-/// that equality costs nothing.
+/// A digest of the Merkle trees of all partitions that two nodes share. Equal digests in the same
+/// epoch imply equal data, so replicas that are in sync need no further comparison.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Roots {
+pub struct RootsDigest {
     /// The combination of the roots.
     pub sum: u64,
-    /// Whether the sender may say so: a node in doubt confirms no equality.
-    pub vouched: bool,
-    /// Bit i: the sender has lost its memory, and does not know again what was agreed on about strong keys of all partitions whose number
-    /// modulo 64 is i.
-    pub forgotten: u64,
+    /// False if the sender is recovering, in which case equal digests do not prove that the data is
+    /// in sync.
+    pub is_verified: bool,
+    /// Bit i is set if the sender has lost data and has not yet recovered the strong keys of all
+    /// partitions whose number modulo 64 is i.
+    pub recovering_mask: u64,
 }
 
-/// Asks for the current view.
+/// Requests the current view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewQuery {
-    /// The epoch of the view that the asker has; 0 = none. Whoever is a little behind gets what has changed since.
-    pub have: u64,
+    /// The epoch of the caller's view; 0 = none. A caller that is slightly behind receives only the
+    /// changes.
+    pub known_epoch: u64,
 }
 
-/// Asks a node about itself.
+/// Requests a node's status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusQuery {}
 
-/// Changes what is known of buckets, or who may use them. Whoever is asked does it alone, tells all it can reach, and says who has heard.
+/// Changes a bucket or the access control state. The receiver applies the change locally, sends it
+/// to all reachable nodes, and reports which of them acknowledged it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketChange {
-    /// What shall change.
-    pub change: Change,
-    /// When that was asked, in milliseconds since 1970, by the client's clock; 0 = unknown. For display only.
-    pub asked_ms: u64,
-    /// Tail: the sender's registry, if it is to be taken over.
+    /// The change to apply.
+    pub change: RegistryChange,
+    /// The time of the request on the client's clock, in milliseconds since 1970; 0 = unknown. For
+    /// display only.
+    pub requested_ms: u64,
+    /// Tail: the sender's registry, for [`RegistryChange::Join`].
     #[serde(skip)]
     pub registry: Bytes,
 }
 
-/// What shall change.
+/// A change to the bucket registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
-    /// There shall be such a bucket.
-    Create(Creation),
-    /// Its properties shall be others.
-    Alter(BucketId, Alteration),
-    /// It shall be gone, with all its data.
+pub enum RegistryChange {
+    /// Create a bucket.
+    Create(BucketSpec),
+    /// Alter a bucket's properties.
+    Alter(BucketId, PropertyUpdate),
+    /// Drop a bucket and all its data.
     Drop(BucketId),
-    /// Whatever the sender knows, which is a node.
+    /// Merge the registry of the sending node.
     Join,
-    /// Who may do what.
+    /// Change the access control state.
     Access(AccessChange),
 }
 
-/// Asks for all buckets that the receiver knows.
+/// Requests the receiver's bucket registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketsQuery {
-    /// The digest of what the asker knows; 0 = nothing. Whoever knows the same answers with nothing.
-    pub have: u64,
+    /// The digest of the caller's registry; 0 = none. If it matches, the reply omits the registry.
+    pub known_digest: u64,
 }
 
-/// Changes a key: a put, a delete, or whatever its kind of value allows.
+/// Writes a key: a put, a delete or any other operation that its kind supports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Write {
+pub struct WriteRequest {
     /// The key, 1 to [`crate::limits::KEY_BYTES_MAX`] bytes.
     pub key: Bytes,
-    /// The context token of what the writer has seen; empty = it says nothing, so a value becomes a sibling of whatever is
-    /// there, and what takes something away is preceded by a strict read.
+    /// The context token of the versions that the writer has seen. If it is empty, a new value
+    /// becomes a sibling of the existing ones, and a removal is preceded by a strict read.
     pub context: Bytes,
-    /// The context token of what the writer's session has seen of the key, empty = nothing yet: the change comes after all of
-    /// that. None = no session.
+    /// The session's context token for the key, which the write is ordered after. Empty if the
+    /// session has not seen the key; `None` without a session.
     pub session: Option<Bytes>,
-    /// n, w, pw, dw, sloppy; r for the read that precedes what takes something away.
+    /// n, w, pw, dw and sloppy, plus r for the read that precedes a removal.
     pub quorum: QuorumRequest,
-    /// How long the value shall be shown, in milliseconds from its coordinator's receipt; none = as the bucket says,
-    /// [`Write::FOR_EVER`] = without an end whatever the bucket says.
+    /// The time to live in milliseconds, counted from arrival at the coordinator. `None` selects
+    /// the bucket's TTL, and [`WriteRequest::NO_EXPIRY`] overrides it.
     pub ttl_ms: Option<u64>,
-    /// How often the request was handed from node to node.
+    /// The number of times the request has been forwarded.
     pub hops: u8,
-    /// Whose request it is: what stands for the name in the certificate. Nodes say it when they hand a request on; of
-    /// everybody else it is known.
+    /// The user ID, derived from the name in the certificate. Nodes set it when forwarding. For
+    /// other senders, it is taken from the connection.
     pub user: u128,
-    /// What must be so for the change to be made; in strong buckets only.
-    pub condition: Condition,
-    /// The same was asked for before, by whoever, and may have been done. Of strong buckets only.
-    pub tried: bool,
-    /// The answer shall have the reading after the change, like `RETURNING` in SQL: see [`Stored::returned`](crate::Stored::returned).
+    /// The precondition of the write. Strong buckets only.
+    pub condition: ChangeCondition,
+    /// True if this is a retry of a request that may already have been applied. Strong buckets
+    /// only.
+    pub is_retry: bool,
+    /// If true, the reply contains the value after the write, like `RETURNING` in SQL. See
+    /// [`WriteResponse::returned`](crate::WriteResponse::returned).
     pub returning: bool,
-    /// Tail: the canonical bytes of an operation; `antientropy` says how.
+    /// Tail: the canonical encoding of the operation, as defined by `antientropy`.
     #[serde(skip)]
     pub operation: Bytes,
 }
 
-impl Write {
-    /// A value that is shown without an end.
-    pub const FOR_EVER: u64 = u64::MAX;
+impl WriteRequest {
+    /// The `ttl_ms` value that disables expiry.
+    pub const NO_EXPIRY: u64 = u64::MAX;
 
-    /// A change by somebody who says nothing of what was seen.
+    /// Creates a write without a causal context.
     pub fn new(key: Bytes, quorum: QuorumRequest, operation: &Operation) -> Self {
-        Write {
+        WriteRequest {
             key,
             context: Bytes::new(),
             session: None,
@@ -187,14 +195,14 @@ impl Write {
             ttl_ms: None,
             hops: 0,
             user: 0,
-            condition: Condition::None,
-            tried: false,
+            condition: ChangeCondition::None,
+            is_retry: false,
             returning: false,
             operation: operation.encode().into(),
         }
     }
 
-    /// A put by somebody who says nothing of what was seen.
+    /// Creates a put without a causal context.
     pub fn put(key: Bytes, quorum: QuorumRequest, value: Bytes) -> Self {
         Self::new(key, quorum, &Operation::Put { value, expires_ms: None })
     }
@@ -202,168 +210,179 @@ impl Write {
 
 /// Reads a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Get {
+pub struct GetRequest {
     /// The key.
     pub key: Bytes,
-    /// The context token of what the reader's session has seen of the key, empty = nothing yet: the answer knows all of that,
-    /// and no crash takes it back. None = no session.
+    /// The session's context token for the key. The result includes everything that it covers and
+    /// is durable. Empty if the session has not seen the key; `None` without a session.
     pub session: Option<Bytes>,
     /// n, r, pr, sloppy.
     pub quorum: QuorumRequest,
-    /// What happens to owners that turn out to be behind.
-    pub repair: Repair,
-    /// Of a strong key: the answer waits until there is a newer revision than this, or until time is nearly over. None = it does not wait.
+    /// The read repair mode.
+    pub repair: ReadRepairMode,
+    /// For a strong key: wait until the revision exceeds this value or the deadline is near. `None`
+    /// does not wait.
     pub newer_than: Option<u64>,
 }
 
-/// What a read does for owners that hold less than it found.
+/// The way in which a read repairs stale owners.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub enum Repair {
-    /// They get the joined state after the client has its answer.
+pub enum ReadRepairMode {
+    /// Send the merged state to stale owners after replying to the client.
     #[default]
     Async,
-    /// The client has its answer when so many replicas hold, fsynced, what it found, that any later read of as many meets
-    /// one of them: n - r + 1, and not fewer than r. Such reads never go back.
+    /// Reply only after the result is fsynced on enough replicas to overlap with any later read of
+    /// the same r: n - r + 1, and at least r. Such reads are monotonic.
     Blocking,
-    /// Nothing.
+    /// Do not repair.
     None,
 }
 
-impl Repair {
-    /// All of them.
-    pub const ALL: [Repair; 3] = [Repair::Async, Repair::Blocking, Repair::None];
+impl ReadRepairMode {
+    /// All modes.
+    pub const ALL: [ReadRepairMode; 3] =
+        [ReadRepairMode::Async, ReadRepairMode::Blocking, ReadRepairMode::None];
 
-    /// The word for settings.
-    pub fn word(self) -> &'static str {
+    /// Returns the name used in settings.
+    pub fn as_str(self) -> &'static str {
         match self {
-            Repair::Async => "async",
-            Repair::Blocking => "blocking",
-            Repair::None => "none",
+            ReadRepairMode::Async => "async",
+            ReadRepairMode::Blocking => "blocking",
+            ReadRepairMode::None => "none",
         }
     }
 }
 
-/// When a replica shall acknowledge. The later one is greater.
+/// The point at which a replica acknowledges a write. Later points compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Ack {
-    /// As soon as reads would see it.
+pub enum AckLevel {
+    /// As soon as the write is visible to reads.
     Written,
-    /// When it is fsynced.
+    /// After the write is fsynced.
     Durable,
 }
 
-/// Joins a state into the receiver's own.
+/// Merges a state into the receiver's replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replicate {
+pub struct ReplicateRequest {
     /// The key.
     pub key: Bytes,
-    /// When to answer.
-    pub ack: Ack,
-    /// The receiver is no owner: it shall keep the state as a hint for this one.
+    /// The point at which to acknowledge.
+    pub ack: AckLevel,
+    /// If set, the receiver is a fallback and stores the state as a hint for this owner.
     pub hint_for: Option<u32>,
-    /// The event of the change that waits for this acknowledgement; none for repairs and for hints that are delivered.
+    /// The dot of the write that awaits this acknowledgement; `None` for repair and hinted handoff.
     pub event: Option<DotParts>,
-    /// The floor that the state was held under, if it is a replica's whole state.
-    pub floor: Floor,
-    /// Tail: the canonical bytes of a state or delta.
+    /// The sender's GC watermark for the state, if this is a replica's full state.
+    pub watermark: GcWatermark,
+    /// Tail: the canonical encoding of a state or delta.
     #[serde(skip)]
     pub state: Bytes,
 }
 
-impl Replicate {
-    /// A state for an owner, to be acknowledged when it is fsynced.
-    pub fn durably(key: Bytes, state: Bytes) -> Replicate {
-        Replicate { key, ack: Ack::Durable, hint_for: None, event: None, floor: Floor::NONE, state }
+impl ReplicateRequest {
+    /// Creates a request to an owner that is acknowledged after fsync.
+    pub fn durable(key: Bytes, state: Bytes) -> ReplicateRequest {
+        ReplicateRequest {
+            key,
+            ack: AckLevel::Durable,
+            hint_for: None,
+            event: None,
+            watermark: GcWatermark::NONE,
+            state,
+        }
     }
 }
 
-/// Asks for the receiver's own state of a key.
+/// Requests the receiver's local state of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fetch {
+pub struct FetchRequest {
     /// The key.
     pub key: Bytes,
-    /// Answer after the commit that holds what is answered: no crash takes it back.
+    /// If true, the receiver replies only after the returned state is durable.
     pub durable: bool,
-    /// The receiver is no owner: it shall answer with the hints it holds for the key.
+    /// If true, the receiver is a fallback and returns its hints for the key.
     pub hints: bool,
-    /// Of a longer state only the length is wanted; 0 = whatever there is.
+    /// For a state larger than this, only the size is returned; 0 = no limit.
     pub bytes_max: u32,
-    /// The digest of the state that the asker holds. Whoever holds the same says so instead of sending it.
-    pub held: Option<[u8; 16]>,
-    /// Of a strong key: the receiver shall promise to accept nothing below this ballot, from its answer on.
+    /// The digest of the caller's state. If it matches, the receiver omits the state.
+    pub known_digest: Option<[u8; 16]>,
+    /// For a strong key: a Paxos prepare. The receiver promises not to accept any lower ballot.
     pub ballot: Option<Ballot>,
 }
 
-/// Asks for the state of repair, partition by partition.
+/// Requests the repair status of each partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairQuery {}
 
-/// Asks the receiver to compare with every other owner, at once.
+/// Starts an immediate anti-entropy repair with every other owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairRun {
-    /// One partition; none = all that the receiver owns.
+    /// The partition to repair; `None` selects all that the receiver owns.
     pub partition: Option<u16>,
-    /// Somebody has decided that keys which are damaged or in doubt on every owner are what is left of them.
+    /// If true, the operator accepts the remaining state of keys that are corrupt or unverified on
+    /// every owner.
     pub accept_loss: bool,
 }
 
-/// Asks for raw states of one partition as they lie on the receiver's disk, a page at a time.
+/// Requests a page of the raw stored states of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Dump {
+pub struct DumpRequest {
     /// The partition.
     pub partition: u16,
-    /// What is kept for others instead of the own records.
+    /// If true, returns hints instead of the receiver's own records.
     pub hints: bool,
-    /// The row after which to go on; empty = from the beginning.
+    /// The row after which to resume; empty to start at the beginning.
     pub after: Bytes,
 }
 
-/// Announces a start of the sender. The receiver changes its fence token, and returns the last start
-/// that it knew and the highest ballot round that it may have promised.
+/// Announces a start of the sender. The receiver changes its fence token, and returns the last
+/// start that it knew and the highest ballot round that it may have promised.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recall {
+pub struct RecallRequest {
     /// The sender.
     pub node: u32,
     /// The sender's current start.
-    pub start: Start,
+    pub start: NodeStart,
 }
 
-/// The roots of the partitions that both own, as the leaves of a tree in the order of the partitions: the hashes of the
-/// children of some of its places, so that many equal partitions cost little.
+/// Compares the Merkle roots of all shared partitions. The roots form the leaves of another tree,
+/// in partition order, so that matching partitions are cheap to skip. The request carries the child
+/// hashes of some cells of that tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CompareRoots {
-    /// Tail: how deep the places lie (one byte), then per place its path and the hashes of its children; `antientropy` says
-    /// how.
+pub struct CompareRootsRequest {
+    /// Tail: the level of the cells (one byte), then each cell's path and child hashes.
+    /// `antientropy` defines the encoding.
     #[serde(skip)]
     pub roots: Bytes,
 }
 
-/// The hashes of the children of some places of a partition's tree.
+/// Compares the child hashes of some cells of a partition's Merkle tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Compare {
+pub struct CompareRequest {
     /// The partition.
     pub partition: u16,
-    /// Which tree of the partition: that of buckets with so many copies.
+    /// The replication factor that selects one of the partition's trees.
     pub n: u8,
-    /// How deep the places lie; 0 = the root.
+    /// The level of the cells; 0 = the root.
     pub level: u8,
-    /// Tail: per place its path and the hashes of its children; `antientropy` says how.
+    /// Tail: each cell's path and child hashes. `antientropy` defines the encoding.
     #[serde(skip)]
     pub hashes: Bytes,
 }
 
-/// The fingerprints of all keys in some places of a partition's tree.
+/// Compares the fingerprints of all keys in some cells of a partition's Merkle tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entries {
+pub struct EntriesRequest {
     /// The partition.
     pub partition: u16,
-    /// Which tree of the partition.
+    /// The replication factor that selects one of the partition's trees.
     pub n: u8,
-    /// How deep the places lie.
+    /// The level of the cells.
     pub level: u8,
-    /// Tail: per place its path and the fingerprints; `antientropy` says how.
+    /// Tail: each cell's path and fingerprints. `antientropy` defines the encoding.
     #[serde(skip)]
     pub fingerprints: Bytes,
 }

@@ -1,23 +1,23 @@
-//! Who may say what.
+//! Roles and the messages that each may send.
 //!
-//! A certificate carries roles; a frame names the one its sender speaks in. The receiver checks both: the role must be
-//! in the certificate, and the table below must allow it to send the message.
+//! A certificate lists roles, and each request names the role in which it is sent. The receiver
+//! checks that the certificate contains this role and that the role may send the message.
 
 use std::fmt;
 
-use atoll_paxos::Phase;
+use atoll_paxos::TransactionPhase;
 use serde::{Deserialize, Serialize};
 
-use crate::{Change, Kind, Request};
+use crate::{MessageKind, RegistryChange, Request};
 
-/// In which capacity a message is sent.
+/// The role in which a message is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
     /// A member of the ring.
     Node,
-    /// Somebody who reads and writes data.
+    /// A user who reads and writes data.
     Client,
-    /// Somebody who runs the cluster; may also do what a client may.
+    /// A cluster administrator, who also has all permissions of a client.
     Operator,
 }
 
@@ -25,30 +25,36 @@ impl Role {
     /// All roles.
     pub const ALL: [Role; 3] = [Role::Node, Role::Client, Role::Operator];
 
-    /// May this role send a request of this kind? The table of all messages ([`crate::messages`]) says so. Of a change of buckets
-    /// more is asked by [`Role::may_ask`].
-    pub fn may_send(self, kind: Kind) -> bool {
+    /// Returns true if the message table ([`crate::messages`]) allows this role to send this kind.
+    /// [`Role::may_send_request`] applies further checks to bucket changes.
+    pub fn may_send(self, kind: MessageKind) -> bool {
         kind.senders().contains(&self)
     }
 
-    /// The same for a request that has been read: what changes buckets depends on how.
+    /// Returns true if this role may send the decoded request. For a bucket change, this depends on
+    /// the type of change.
     ///
-    /// Who may change which bucket is data ([`crate::access`]); who may do what is for operators alone.
-    pub fn may_ask(self, request: &Request) -> bool {
-        let of_change = match request {
-            Request::BucketChange(asked) => match &asked.change {
-                Change::Create(_) | Change::Alter(..) | Change::Drop(_) => self != Role::Node,
-                Change::Join => self == Role::Node,
-                Change::Access(_) => self == Role::Operator,
+    /// Per-bucket permissions are checked separately ([`crate::access`]). Only operators may change
+    /// them.
+    pub fn may_send_request(self, request: &Request) -> bool {
+        let is_body_allowed = match request {
+            Request::BucketChange(body) => match &body.change {
+                RegistryChange::Create(_) | RegistryChange::Alter(..) | RegistryChange::Drop(_) => {
+                    self != Role::Node
+                }
+                RegistryChange::Join => self == Role::Node,
+                RegistryChange::Access(_) => self == Role::Operator,
             },
-            Request::StrongWrite(asked) => asked.phase == Phase::Alone || self == Role::Node,
+            Request::StrongWrite(body) => {
+                body.phase == TransactionPhase::Standalone || self == Role::Node
+            }
             _ => true,
         };
-        of_change && self.may_send(request.kind())
+        is_body_allowed && self.may_send(request.kind())
     }
 
-    /// The word used in certificates, settings and messages.
-    pub fn word(self) -> &'static str {
+    /// Returns the name used in certificates, settings and messages.
+    pub fn as_str(self) -> &'static str {
         match self {
             Role::Node => "node",
             Role::Client => "client",
@@ -59,7 +65,7 @@ impl Role {
 
 impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
@@ -68,19 +74,19 @@ impl fmt::Display for Role {
 pub struct Roles(u8);
 
 impl Roles {
-    /// These roles and no others.
-    pub fn of(roles: &[Role]) -> Self {
+    /// Creates a set with exactly these roles.
+    pub fn new(roles: &[Role]) -> Self {
         roles.iter().fold(Roles(0), |all, role| Roles(all.0 | 1 << *role as u8))
     }
 
-    /// Whether the certificate carries this role.
+    /// Returns true if the set contains this role.
     pub fn contains(self, role: Role) -> bool {
         self.0 & 1 << role as u8 != 0
     }
 
-    /// Whether a request of this kind may come from this certificate, in whichever role: known before the request is
-    /// read.
-    pub fn may_send(self, kind: Kind) -> bool {
+    /// Returns true if any role in the set may send this kind. This can be checked before the
+    /// request is decoded.
+    pub fn may_send(self, kind: MessageKind) -> bool {
         Role::ALL.into_iter().any(|role| self.contains(role) && role.may_send(kind))
     }
 }

@@ -1,90 +1,94 @@
-//! What only strong keys are asked: changes under the token of a lock, and of several keys as one.
+//! Requests that apply only to strong keys: writes with a fencing token, and transactions.
 //!
-//! These are messages of their own, and no new fields of older ones: a node that does not know a token would store the value without looking at it.
+//! They are separate message kinds instead of new fields, because an older node would ignore the
+//! fencing token and store the value.
 
-use atoll_paxos::{Condition, Phase};
+use atoll_paxos::{ChangeCondition, TransactionPhase};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Request, Write, limits::TRANSACTION_KEYS_MAX, parts, tails::cut};
+use crate::{Request, WriteRequest, limits::TRANSACTION_KEYS_MAX, parts, tails::take_bytes};
 
-/// A change of a strong key that says more than a [`Write`] can.
+/// A write to a strong key with fields that [`WriteRequest`] lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StrongWrite {
-    /// The token of the lock under which this is asked; 0: there is none. The key refuses less than it has seen.
+    /// The fencing token; 0 = none. The key rejects tokens lower than the highest that it has seen.
     pub token: u64,
-    /// Which step of a transaction this is. Nodes take such steps; everybody else asks for a change by itself.
-    pub phase: Phase,
-    /// Of such a step: the greatest step of any strong key that the client had heard of when it first asked for the transaction.
+    /// The transaction phase. Only nodes send transaction steps; clients send standalone writes.
+    pub phase: TransactionPhase,
+    /// For a transaction step: the highest step of any strong key that the client had observed when
+    /// it first submitted the transaction.
     pub since: u64,
-    /// The change. Its operation may be empty: the value stays. The last field, because it may grow.
-    pub write: Write,
+    /// The write. An empty operation leaves the value unchanged. This must be the last field,
+    /// because it may grow.
+    pub write: WriteRequest,
 }
 
-/// Changes several keys of a strong bucket, all or none.
+/// Writes several keys of a strong bucket atomically.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Transact {
-    /// As [`Write::context`].
+pub struct TransactRequest {
+    /// As in [`WriteRequest::context`].
     pub context: Bytes,
-    /// As [`Write::tried`].
-    pub tried: bool,
-    /// Tail: [`Part`]s; see [`Transact::read`].
+    /// As in [`WriteRequest::is_retry`].
+    pub is_retry: bool,
+    /// Tail: [`TransactionPart`]s; see [`TransactRequest::decode_parts`].
     #[serde(skip)]
     pub parts: Bytes,
 }
 
-/// What a transaction wants of one key.
+/// The condition and operation of a transaction on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
-    /// The key. The first one's owners decide about all.
+pub struct TransactionPart {
+    /// The key. The first key is the anchor, whose owners decide the transaction's outcome.
     pub key: Bytes,
-    /// What must be so.
-    pub condition: Condition,
+    /// The precondition.
+    pub condition: ChangeCondition,
     /// As [`StrongWrite::token`].
     pub token: u64,
-    /// The canonical bytes of an operation; empty: the value stays.
+    /// The canonical encoding of the operation; empty leaves the value unchanged.
     #[serde(skip)]
     pub operation: Bytes,
 }
 
-impl Transact {
-    /// These, at most [`TRANSACTION_KEYS_MAX`].
-    pub fn of(context: Bytes, tried: bool, all: &[Part]) -> Self {
-        assert!(all.len() <= TRANSACTION_KEYS_MAX, "at most {TRANSACTION_KEYS_MAX} keys");
+impl TransactRequest {
+    /// Encodes a transaction with at most [`TRANSACTION_KEYS_MAX`] parts.
+    pub fn new(context: Bytes, is_retry: bool, items: &[TransactionPart]) -> Self {
+        assert!(items.len() <= TRANSACTION_KEYS_MAX, "at most {TRANSACTION_KEYS_MAX} keys");
         let mut out = Vec::new();
-        for part in all {
+        for part in items {
             let bytes = u32::try_from(part.operation.len()).expect("a frame is below 4 GiB");
-            out = parts::write(&(bytes, part), out).expect("plain data");
+            out = parts::write(&(bytes, part), out).expect("serializing to memory cannot fail");
             out.extend_from_slice(&part.operation);
         }
-        Transact { context, tried, parts: out.into() }
+        TransactRequest { context, is_retry, parts: out.into() }
     }
 
-    /// Its parts; `None` if the bytes are none, or too many.
-    pub fn read(&self) -> Option<Vec<Part>> {
-        let mut left = self.parts.clone();
-        let mut all = Vec::new();
-        while !left.is_empty() {
-            if all.len() == TRANSACTION_KEYS_MAX {
+    /// Decodes the parts. Returns `None` if they are malformed or too many.
+    pub fn decode_parts(&self) -> Option<Vec<TransactionPart>> {
+        let mut remaining = self.parts.clone();
+        let mut items = Vec::new();
+        while !remaining.is_empty() {
+            if items.len() == TRANSACTION_KEYS_MAX {
                 return None;
             }
-            let (bytes, part): (u32, Part) = parts::take(&mut left)?;
-            all.push(Part { operation: cut(&mut left, bytes)?, ..part });
+            let (bytes, part): (u32, TransactionPart) = parts::take(&mut remaining)?;
+            items.push(TransactionPart { operation: take_bytes(&mut remaining, bytes)?, ..part });
         }
-        Some(all)
+        Some(items)
     }
 }
 
-impl From<Write> for StrongWrite {
-    fn from(write: Write) -> Self {
-        StrongWrite { token: 0, phase: Phase::Alone, since: 0, write }
+impl From<WriteRequest> for StrongWrite {
+    fn from(write: WriteRequest) -> Self {
+        StrongWrite { token: 0, phase: TransactionPhase::Standalone, since: 0, write }
     }
 }
 
 impl StrongWrite {
-    /// Converts it to a request: the shorter [`Write`] if it has no token and no transaction phase.
+    /// Converts this to a request, using the shorter [`WriteRequest`] if it has no fencing token
+    /// and no transaction phase.
     pub fn into_request(self) -> Request {
-        match self.token == 0 && self.phase == Phase::Alone {
+        match self.token == 0 && self.phase == TransactionPhase::Standalone {
             true => Request::Write(self.write),
             false => Request::StrongWrite(self),
         }

@@ -1,12 +1,13 @@
-//! Lists that are too long for a header: they travel in a tail, row behind row.
+//! Lists that are too long for a header and are sent as consecutive rows in the tail.
 //!
-//! A tail may be a thousand times as long as a header, so what it can make of itself in memory is bounded here: by the
-//! number of rows, which is known before the first is kept, and by bytes that are slices of the frame and never copied.
+//! A tail can be a thousand times larger than a header, so the memory needed to decode it is
+//! bounded here: the number of rows is limited, and byte strings are slices of the frame instead of
+//! copies.
 //!
 //! ```text
 //!  a page of a dump, per row
 //!  +-----------------------+------------+------------+-------------+
-//!  | head, a part:         | row        | key        | state       |
+//!  | header (one part):    | row        | key        | state       |
 //!  | three lengths, flags  | raw bytes  | raw bytes  | raw bytes   |
 //!  +-----------------------+------------+------------+-------------+
 //! ```
@@ -16,50 +17,52 @@ use serde::{Deserialize, Serialize};
 
 use crate::{limits::DUMP_ROWS_MAX, parts};
 
-/// How the repair of a node stands.
+/// The anti-entropy repair status of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairReport {
-    /// Tail: one [`PartitionRepair`] per partition that the node owns; see [`RepairReport::read`].
+    /// Tail: one [`PartitionRepair`] per partition that the node owns; see
+    /// [`RepairReport::decode_partitions`].
     #[serde(skip)]
     pub partitions: Bytes,
 }
 
-/// How the repair of one partition stands on one node.
+/// The repair status of one partition on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionRepair {
     /// The partition.
     pub partition: u16,
-    /// Milliseconds since it was last known to be equal with the other owner that was compared least lately;
-    /// `u64::MAX` = not since the start.
-    pub agreed_ms_ago: u64,
-    /// The node's answers do not count here.
-    pub in_doubt: bool,
-    /// Keys repaired since the start, here or there.
+    /// Milliseconds since the partition was last in sync with the least recently compared owner;
+    /// `u64::MAX` if it has not been since the start.
+    pub in_sync_ms_ago: u64,
+    /// True if the node's responses for this partition do not count.
+    pub unverified: bool,
+    /// Keys repaired on either side since the start.
     pub keys_repaired: u64,
-    /// Bytes sent and received to find and mend them.
+    /// Bytes sent and received to find and repair them.
     pub bytes: u64,
-    /// Keys found different and not mended yet.
+    /// Keys found to differ that are not yet repaired.
     pub backlog: u32,
 }
 
 impl RepairReport {
-    /// A report of these, in the order of their partitions.
-    pub fn of(partitions: &[PartitionRepair]) -> Self {
-        let in_order = |two: &[PartitionRepair]| two[0].partition < two[1].partition;
+    /// Creates a report from entries in ascending partition order.
+    pub fn new(partitions: &[PartitionRepair]) -> Self {
+        let in_order = |pair: &[PartitionRepair]| pair[0].partition < pair[1].partition;
         assert!(partitions.windows(2).all(in_order), "one row per partition, in order");
         let mut out = Vec::new();
         for partition in partitions {
-            out = parts::write(partition, out).expect("plain data");
+            out = parts::write(partition, out).expect("serializing to memory cannot fail");
         }
         RepairReport { partitions: out.into() }
     }
 
-    /// What it says; `None` if the bytes are no report. As partitions only rise, there are at most 65,536 of them.
-    pub fn read(&self) -> Option<Vec<PartitionRepair>> {
-        let mut left = self.partitions.clone();
+    /// Decodes the entries. Returns `None` if they are malformed. Partitions must be strictly
+    /// ascending, which limits the count to 65,536.
+    pub fn decode_partitions(&self) -> Option<Vec<PartitionRepair>> {
+        let mut remaining = self.partitions.clone();
         let mut partitions: Vec<PartitionRepair> = Vec::new();
-        while !left.is_empty() {
-            let next: PartitionRepair = parts::take(&mut left)?;
+        while !remaining.is_empty() {
+            let next: PartitionRepair = parts::take(&mut remaining)?;
             if partitions.last().is_some_and(|last| last.partition >= next.partition) {
                 return None;
             }
@@ -71,79 +74,79 @@ impl RepairReport {
 
 /// A page of raw states.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Dumped {
-    /// There may be more after the last row.
+pub struct DumpReply {
+    /// True if more rows may follow.
     pub more: bool,
-    /// Tail: [`DumpedRow`]s; see [`Dumped::read`].
+    /// Tail: [`DumpedRow`]s; see [`DumpReply::decode_rows`].
     #[serde(skip)]
     pub rows: Bytes,
 }
 
-/// One row as it lies on a disk.
+/// One raw stored row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DumpedRow {
-    /// The row, after which a next page may begin.
+    /// The storage key, from which the next page can resume.
     pub row: Bytes,
     /// The key.
     pub key: Bytes,
-    /// For whom it is kept, if it is a hint.
+    /// For a hint, the owner that it is stored for.
     pub hint_for: Option<u32>,
-    /// What the node says of this key does not count.
-    pub in_doubt: bool,
-    /// Canonical bytes of the state; none = the record is damaged.
+    /// True if the node's responses for this key do not count.
+    pub unverified: bool,
+    /// The canonical encoding of the state; `None` if the record is corrupt.
     pub state: Option<Bytes>,
 }
 
-/// A row without its bytes.
+/// The lengths and flags of an encoded row.
 #[derive(Serialize, Deserialize)]
-struct RowHead {
+struct DumpRowHeader {
     row_bytes: u32,
     key_bytes: u32,
     state_bytes: Option<u32>,
     hint_for: Option<u32>,
-    in_doubt: bool,
+    unverified: bool,
 }
 
-impl Dumped {
-    /// A page of these, at most [`DUMP_ROWS_MAX`].
-    pub fn of(rows: &[DumpedRow], more: bool) -> Self {
-        assert!(rows.len() <= DUMP_ROWS_MAX, "a page of at most {DUMP_ROWS_MAX} rows");
+impl DumpReply {
+    /// Creates a page of at most [`DUMP_ROWS_MAX`] rows.
+    pub fn new(rows: &[DumpedRow], more: bool) -> Self {
+        assert!(rows.len() <= DUMP_ROWS_MAX, "a page has at most {DUMP_ROWS_MAX} rows");
         let length = |bytes: &Bytes| u32::try_from(bytes.len()).expect("a frame is below 4 GiB");
         let mut out = Vec::new();
         for row in rows {
-            let head = RowHead {
+            let head = DumpRowHeader {
                 row_bytes: length(&row.row),
                 key_bytes: length(&row.key),
                 state_bytes: row.state.as_ref().map(length),
                 hint_for: row.hint_for,
-                in_doubt: row.in_doubt,
+                unverified: row.unverified,
             };
-            out = parts::write(&head, out).expect("plain data");
+            out = parts::write(&head, out).expect("serializing to memory cannot fail");
             for part in [Some(&row.row), Some(&row.key), row.state.as_ref()].into_iter().flatten() {
                 out.extend_from_slice(part);
             }
         }
-        Dumped { more, rows: out.into() }
+        DumpReply { more, rows: out.into() }
     }
 
-    /// The rows; `None` if the bytes are no page, or have more rows than a page may have. All bytes are slices of the
-    /// frame.
-    pub fn read(&self) -> Option<Vec<DumpedRow>> {
-        let mut left = self.rows.clone();
+    /// Decodes the rows as slices of the frame, without copying. Returns `None` if the tail is
+    /// malformed or has too many rows.
+    pub fn decode_rows(&self) -> Option<Vec<DumpedRow>> {
+        let mut remaining = self.rows.clone();
         let mut rows = Vec::new();
-        while !left.is_empty() {
+        while !remaining.is_empty() {
             if rows.len() == DUMP_ROWS_MAX {
                 return None;
             }
-            let RowHead { row_bytes, key_bytes, state_bytes, hint_for, in_doubt } =
-                parts::take(&mut left)?;
+            let DumpRowHeader { row_bytes, key_bytes, state_bytes, hint_for, unverified } =
+                parts::take(&mut remaining)?;
             rows.push(DumpedRow {
-                row: cut(&mut left, row_bytes)?,
-                key: cut(&mut left, key_bytes)?,
+                row: take_bytes(&mut remaining, row_bytes)?,
+                key: take_bytes(&mut remaining, key_bytes)?,
                 hint_for,
-                in_doubt,
+                unverified,
                 state: match state_bytes {
-                    Some(bytes) => Some(cut(&mut left, bytes)?),
+                    Some(bytes) => Some(take_bytes(&mut remaining, bytes)?),
                     None => None,
                 },
             });
@@ -152,8 +155,8 @@ impl Dumped {
     }
 }
 
-/// Takes so many bytes off; they are no copy.
-pub(crate) fn cut(left: &mut Bytes, bytes: u32) -> Option<Bytes> {
+/// Splits `bytes` bytes off the front without copying. Returns `None` if too few remain.
+pub(crate) fn take_bytes(remaining: &mut Bytes, bytes: u32) -> Option<Bytes> {
     let bytes = bytes as usize;
-    (bytes <= left.len()).then(|| left.split_to(bytes))
+    (bytes <= remaining.len()).then(|| remaining.split_to(bytes))
 }

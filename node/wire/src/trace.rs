@@ -1,7 +1,8 @@
-//! What a request did, step by step: the answer to an envelope with `trace`.
+//! Request tracing, which is enabled by the envelope's `trace` flag.
 //!
-//! Each node notes its own steps by its own clock, in microseconds since the request came to it; clocks of two nodes are
-//! never compared. What a replica has noted travels back with its answer and stands beside the steps of the coordinator:
+//! Each node records its own steps in microseconds since it received the request. Clocks of
+//! different nodes are never compared. A replica returns its steps with its reply, and they are
+//! listed next to those of the coordinator:
 //!
 //! ```text
 //!   n1     0 arrived              n2   0 arrived
@@ -9,151 +10,155 @@
 //!   n1  2210 answered by n2       n2 1900 fsynced
 //! ```
 //!
-//! From `sent to n2` to `answered by n2` 2090 µs have passed at n1, of which n2 says where 1900 went; the rest was the way.
+//! On n1, 2090 µs passed between `sent to n2` and `answered by n2`. n2 accounts for 1900 µs, and
+//! the rest was spent in transit.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Steps that one request may leave on all its nodes together. Two owner sets of 16, with fallbacks and everything tried
-/// twice, stay below; what comes after is counted and left out.
+/// The maximum number of steps per request, over all nodes. It suffices for two owner sets of 16
+/// with fallbacks and one retry each. Further steps are only counted.
 pub const STEPS_MAX: usize = 256;
 
-/// What a request did.
+/// The recorded steps of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trace {
-    /// The steps, those of one node in their order.
-    pub steps: Vec<Step>,
-    /// Nodes that were tracing as many requests as they may, and have noted nothing of this one.
+    /// The steps. Those of each node are in chronological order.
+    pub steps: Vec<TraceStep>,
+    /// Nodes that did not trace this request because they had reached their limit of concurrent
+    /// traces.
     pub untraced: Vec<u32>,
-    /// Steps that came after [`STEPS_MAX`] of them.
-    pub left_out: u16,
+    /// The number of steps omitted after [`STEPS_MAX`] was reached.
+    pub omitted: u16,
 }
 
 /// One step on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
-    /// Whose step.
+pub struct TraceStep {
+    /// The node that recorded the step.
     pub node: u32,
-    /// Microseconds since the request came to that node, by its clock.
+    /// Microseconds since that node received the request, by its own clock.
     pub micros: u32,
-    /// What it did.
-    pub deed: Deed,
-    /// The other node, if the deed has to do with one.
+    /// The event.
+    pub event: TraceEvent,
+    /// The other node involved in the event, if any.
     pub peer: Option<u32>,
 }
 
 impl Trace {
-    /// Adds a step, or counts it if there is no room.
-    pub fn push(&mut self, step: Step) {
+    /// Adds a step, or counts it as omitted if the trace is full.
+    pub fn push(&mut self, step: TraceStep) {
         if self.steps.len() < STEPS_MAX {
             self.steps.push(step);
         } else {
-            self.left_out = self.left_out.saturating_add(1);
+            self.omitted = self.omitted.saturating_add(1);
         }
     }
 
-    /// Takes in what another node has noted.
+    /// Merges the trace of another node.
     pub fn absorb(&mut self, other: Trace) {
         other.steps.into_iter().for_each(|step| self.push(step));
-        let room = STEPS_MAX.saturating_sub(self.untraced.len());
-        self.untraced.extend(other.untraced.into_iter().take(room));
-        self.left_out = self.left_out.saturating_add(other.left_out);
+        let capacity = STEPS_MAX.saturating_sub(self.untraced.len());
+        self.untraced.extend(other.untraced.into_iter().take(capacity));
+        self.omitted = self.omitted.saturating_add(other.omitted);
     }
 }
 
-macro_rules! deeds {
-    ($($(#[$doc:meta])* $name:ident = $number:literal, $words:literal;)*) => {
-        /// What a node does for a request. The number is what travels, and never changes its meaning.
+macro_rules! trace_events {
+    ($($(#[$doc:meta])* $name:ident = $number:literal, $label:literal;)*) => {
+        /// An event in the processing of a request. It is transmitted as a number that never
+        /// changes its meaning.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(into = "u8", from = "u8")]
-        pub enum Deed {
+        pub enum TraceEvent {
             $($(#[$doc])* $name,)*
-            /// A step that only later versions know.
+            /// An event defined by a later version.
             Unknown(u8),
         }
 
-        impl Deed {
-            /// All that this version knows.
-            pub const ALL: &[Deed] = &[$(Deed::$name,)*];
+        impl TraceEvent {
+            /// All events known to this version.
+            pub const ALL: &[TraceEvent] = &[$(TraceEvent::$name,)*];
 
-            /// The number on the wire.
+            /// Returns the number used on the wire.
             pub fn number(self) -> u8 {
-                match self { $(Deed::$name => $number,)* Deed::Unknown(number) => number }
+                match self { $(TraceEvent::$name => $number,)* TraceEvent::Unknown(number) => number }
             }
 
-            /// The words for people and JSON; the other node's name, if there is one, comes behind them.
-            pub fn words(self) -> &'static str {
-                match self { $(Deed::$name => $words,)* Deed::Unknown(_) => "a step of a later version" }
+            /// Returns the label used in text and JSON output. The peer's name, if any, follows it.
+            pub fn as_str(self) -> &'static str {
+                match self { $(TraceEvent::$name => $label,)* TraceEvent::Unknown(_) => "unknown event" }
             }
         }
 
-        impl From<u8> for Deed {
+        impl From<u8> for TraceEvent {
             fn from(number: u8) -> Self {
-                match number { $($number => Deed::$name,)* other => Deed::Unknown(other) }
+                match number { $($number => TraceEvent::$name,)* other => TraceEvent::Unknown(other) }
             }
         }
     };
 }
 
-deeds! {
-    /// The request was taken from the connection.
+trace_events! {
+    /// The request was read from the connection.
     Arrived = 1, "arrived";
-    /// It has waited until the node knew the bucket, or the view with which it was planned.
+    /// The node finished waiting for the request's bucket definition or view.
     CaughtUp = 2, "caught up with bucket or view";
-    /// Owners, fallbacks and quorum are known.
+    /// The owners, fallbacks and quorum were determined.
     Planned = 3, "planned";
-    /// Another node shall coordinate it.
-    HandedOver = 4, "handed over to";
-    /// The other node has coordinated it, or has said that it will not.
-    HandedBack = 5, "heard back from";
-    /// What the change takes away has been read.
-    ReadFirst = 6, "read first what it changes";
-    /// A counter can be given for the change's event.
-    Leased = 7, "counter leased";
-    /// The key's turn: the own record is read, and nobody else comes between.
-    TurnBegun = 8, "turn begun";
-    /// The change has its event and waits for the disk.
+    /// The request was forwarded to another coordinator.
+    Forwarded = 4, "forwarded to";
+    /// The other coordinator completed or declined the request.
+    ForwardReturned = 5, "forwarded request returned from";
+    /// The read that precedes a removal completed.
+    ReadBeforeWrite = 6, "read before write";
+    /// A counter is reserved for the write's dot.
+    CounterReserved = 7, "counter reserved";
+    /// The local write entered the key's critical section and read the local record.
+    LocalWriteStarted = 8, "local write started";
+    /// The write was assigned its dot and queued for the disk.
     Queued = 9, "queued for the disk";
-    /// The own copy was read.
-    OwnCopyRead = 10, "own copy read";
-    /// Another node was asked: for its copy, or to take the change.
+    /// The local replica was read.
+    LocalRead = 10, "local replica read";
+    /// A fetch or replicate request was sent to another node.
     Sent = 11, "sent to";
-    /// A fallback was asked to stand in.
+    /// A request was sent to a fallback.
     SentToFallback = 12, "sent to fallback";
-    /// One owner more was asked, because others are slower than usual.
-    Hedged = 13, "slower than usual; asks one more";
-    /// What came is joined into the own copy, or kept as a hint, and waits for the disk.
+    /// A hedged request was sent to another owner, because responses are slower than usual.
+    Hedged = 13, "slow response; sent hedged request";
+    /// The received state was merged into the local replica, or stored as a hint, and queued for
+    /// the disk.
     Joined = 14, "joined";
-    /// Reads see it here.
+    /// The write is visible to local reads.
     Written = 15, "written";
-    /// It is on stable storage here.
+    /// The write is on local stable storage.
     Fsynced = 16, "fsynced";
-    /// A node has answered, and its answer counts or helps.
+    /// A node sent a usable response.
     Answered = 17, "answered by";
-    /// A node has refused, cannot be reached, or its answer does not count.
-    Refused = 18, "no answer that counts from";
-    /// A node is silent for so long that somebody else is asked too.
-    GivenUp = 19, "waits no longer for";
-    /// Won, lost, or time is over.
+    /// A node rejected the request, was unreachable, or sent a response that does not count.
+    Refused = 18, "no usable response from";
+    /// A node did not respond in time, so another node is contacted as well.
+    StoppedWaiting = 19, "stopped waiting for";
+    /// The quorum was reached, became impossible, or timed out.
     Decided = 20, "decided";
-    /// The owners have changed meanwhile: it begins again with the new view.
-    PlannedAnew = 21, "planned anew";
-    /// Enough replicas hold for certain what was found.
-    Assured = 22, "enough replicas hold it";
-    /// The answer leaves.
+    /// The owners changed, so the request restarts with the new view.
+    Replanned = 21, "replanned";
+    /// The read result is confirmed to be on enough replicas.
+    ReplicationConfirmed = 22, "confirmed on enough replicas";
+    /// The reply was sent.
     Replied = 23, "replied";
 }
 
-impl From<Deed> for u8 {
-    fn from(deed: Deed) -> u8 {
-        deed.number()
+impl From<TraceEvent> for u8 {
+    fn from(event: TraceEvent) -> u8 {
+        event.number()
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for TraceStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.deed.words())?;
+        f.write_str(self.event.as_str())?;
         match self.peer {
             Some(peer) => write!(f, " n{peer}"),
             None => Ok(()),

@@ -1,26 +1,25 @@
-//! What the operator should know: how many partitions to choose, and where a placement cannot be as
-//! even as the members' weights ask for.
+//! Recommended partition counts, and warnings about placements that cannot match the weights.
 //!
-//! A warning names the numbers and what mends them. It stops nothing: the placement holds all the
-//! same.
+//! A warning states the numbers and the remedy. It does not make the placement invalid.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Spread, Task, quota};
+use super::{PlacementProblem, ZoneLimits, quota};
 use crate::{NodeId, Partitions};
 
 impl Partitions {
-    /// How many partitions to create a cluster with that shall grow to `nodes_max` nodes: the
-    /// fewest that give every node 64 partition replicas, and no fewer than the default.
+    /// Returns the recommended partition count for a cluster of up to `nodes_max` nodes: the
+    /// smallest count that gives every node 64 partition replicas, and at least the default.
     ///
-    /// `None` where even the most there can be, 65,536, are too few: with three replicas, above 3072
-    /// nodes.
+    /// Returns `None` if even the maximum of 65,536 is too small. With three replicas, this is the
+    /// case above 3072 nodes.
     ///
-    /// This is Dynamo's third strategy (DeCandia and others, "Dynamo: Amazon's Highly Available
-    /// Key-value Store", 2007, section 6.2): equal partitions, many more of them than nodes. The
-    /// 64 is our choice. Nodes end one partition replica apart, which is 1.6 % of 64, and joining
-    /// nodes take many small pieces from many others. More of them even out little more, and each
-    /// costs every owner a Merkle tree and the view `4 · replicas + 8` bytes.
+    /// This is Dynamo's third strategy (DeCandia et al., "Dynamo: Amazon's Highly Available
+    /// Key-value Store", 2007, section 6.2): equal-sized partitions that far outnumber the nodes.
+    /// The value 64 is Atoll's choice. Nodes differ by at most one partition replica, which is 1.6
+    /// % of 64, and a joining node streams many small pieces from many peers. More partitions
+    /// barely improve the balance, and each one costs a Merkle tree per owner and
+    /// `4 · replicas + 8` bytes in the view.
     ///
     /// ```
     /// use atoll_ring::Partitions;
@@ -38,7 +37,7 @@ impl Partitions {
             .find(|partitions| partitions.nodes_max(replicas) >= nodes_max)
     }
 
-    /// The largest cluster that so many partitions serve well, with 64 partition replicas per node.
+    /// Returns the largest node count that still has 64 partition replicas per node.
     ///
     /// ```
     /// use atoll_ring::Partitions;
@@ -50,7 +49,7 @@ impl Partitions {
     }
 }
 
-/// Something the operator should know about a placement. It holds all the same.
+/// A warning about a valid but suboptimal placement.
 #[derive(
     Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error, Serialize, Deserialize,
 )]
@@ -58,97 +57,100 @@ pub enum PlacementWarning {
     /// Spreading a partition's owners over zones gives one node noticeably more than its share,
     /// as with five nodes in three zones.
     #[error(
-        "zone {zone:?} is small: {node} holds {replicas} partition replicas, {}% above its share \
-         of {fair}, because the owners of a partition are spread over zones; \
-         more nodes in zone {zone:?} even it out",
+        "zone {zone:?} is small: {node} holds {replicas} partition replicas, {}% above its \
+             share of {fair}, because the owners of a partition are spread over zones; add nodes \
+             to zone {zone:?} to balance the load",
         (replicas - fair) * 100 / fair
     )]
     ZonesForceImbalance {
-        /// The fullest node, measured against its share.
+        /// The node with the highest load relative to its share.
         node: NodeId,
-        /// Its zone.
+        /// The zone of that node.
         zone: String,
-        /// What it holds.
+        /// The number of partition replicas that it holds.
         replicas: u32,
-        /// What it would hold if zones did not matter. At least 1.
+        /// The number that it would hold without zone constraints. At least 1.
         fair: u32,
     },
-    /// Fewer zones than replicas: losing one zone can take several owners of a partition at once.
-    /// Not said of a single zone, for then the zones are not in use.
+    /// There are fewer zones than replicas, so a zone failure can affect several owners of a
+    /// partition. Not reported for a single zone, which means that zones are not in use.
     #[error(
-        "{zones} zones for {replicas} replicas: some zones hold {together} of the {replicas} \
-         owners of a partition, which can fail together; nodes in {} more zones mend it",
+        "{zones} zones for {replicas} replicas: some zones hold {together} of the \
+             {replicas} owners of a partition, which can fail together; add nodes in {} more \
+             zones",
         u32::from(*replicas) - zones
     )]
     FewZones {
-        /// Zones there are.
+        /// The number of zones.
         zones: u32,
-        /// Owners of each partition.
+        /// The number of owners per partition.
         replicas: u8,
-        /// The most owners of one partition in one zone.
+        /// The maximum number of owners of one partition in one zone.
         together: u32,
     },
-    /// A weight asks for more than one replica of every partition: it is more than the total of
-    /// all weights, divided by the replicas.
+    /// A weight exceeds the total weight divided by the replica count, so the node would need more
+    /// than one replica of every partition.
     #[error(
-        "weight {weight} of {node} asks for {fair} partition replicas, and a node can hold each of \
-         the {partitions} partitions once: the others hold the rest; \
-         beside their weights {weight_max} is the most it can use"
+        "weight {weight} of {node} corresponds to {fair} partition replicas, but a node can \
+             hold each of the {partitions} partitions only once, so other nodes hold the rest; \
+             its maximum effective weight is {weight_max}"
     )]
     WeightOutOfReach {
-        /// Whose weight.
+        /// The node.
         node: NodeId,
-        /// Its weight.
+        /// The configured weight.
         weight: u32,
-        /// The highest weight that could be met, as long as the others keep theirs.
+        /// The highest weight that can be satisfied if the other weights stay the same.
         weight_max: u64,
-        /// What its weight asks for.
+        /// The number of partition replicas that the weight corresponds to.
         fair: u32,
-        /// How many partitions there are, which is what it holds.
+        /// The number of partitions, which is also the number of replicas that the node holds.
         partitions: u32,
     },
-    /// Few partition replicas per node: one more or less is a noticeable part of a node's load.
+    /// There are so few partition replicas per node that one more or less noticeably changes a
+    /// node's load.
     #[error(
-        "{partitions} partitions with {replicas} replicas are {per_node} for each of {nodes} \
-         nodes, fewer than {PER_NODE_MIN}: load spreads unevenly; {}",
+        "{partitions} partitions with {replicas} replicas give {per_node} partition \
+             replicas to each of {nodes} nodes, fewer than the recommended {PER_NODE_MIN}, so \
+             the load is uneven; {}",
         more_partitions(Partitions::recommended(*nodes, *replicas), *nodes)
     )]
     FewPartitions {
-        /// How many partition replicas a node holds on average, rounded down.
+        /// The average number of partition replicas per node, rounded down.
         per_node: u32,
-        /// How many partitions there are.
+        /// The number of partitions.
         partitions: u32,
-        /// Owners of each partition.
+        /// The number of owners per partition.
         replicas: u8,
-        /// How many nodes there are.
+        /// The number of nodes.
         nodes: u32,
     },
 }
 
 fn more_partitions(recommended: Option<Partitions>, nodes: u32) -> String {
     let count = match recommended {
-        Some(partitions) => format!("{nodes} nodes want {}", partitions.count()),
-        None => format!("{nodes} nodes want more than there can be"),
+        Some(partitions) => format!("{nodes} nodes need {} partitions", partitions.count()),
+        None => format!("{nodes} nodes need more partitions than the maximum"),
     };
-    format!("{count}, and the number is fixed when a cluster is created")
+    format!("{count}, and the partition count is fixed when a cluster is created")
 }
 
-impl Task {
-    /// What to say about nodes that shall hold these quotas.
+impl PlacementProblem {
+    /// Returns the warnings for a placement with these quotas.
     pub(super) fn warnings(&self, quotas: &[usize]) -> Vec<PlacementWarning> {
         let mut warnings = Vec::new();
         warnings.extend(self.imbalance(quotas));
         warnings.extend(self.few_zones());
-        warnings.extend(self.nodes().filter_map(|node| self.out_of_reach(node)));
+        warnings.extend(self.nodes().filter_map(|node| self.unattainable_weight(node)));
         warnings.extend(self.few_partitions());
         warnings
     }
 
-    /// The node that zones burden most, if that is worth a word.
+    /// Reports the node that zone constraints overload most, if the excess is significant.
     fn imbalance(&self, quotas: &[usize]) -> Option<PlacementWarning> {
-        let one_zone = Spread::new(&vec![""; self.members.len()], self.replicas);
+        let one_zone = ZoneLimits::new(&vec![""; self.members.len()], self.replicas);
         let fair = quota::quotas(self, &one_zone, vec![0; self.members.len()]);
-        // Equal shares differ by one through rounding alone.
+        // Rounding alone can make equal shares differ by one.
         let excess = |node: usize| quotas[node].saturating_sub(fair[node] + 1) as u64;
         let fullest = self.nodes().max_by(|&a, &b| {
             (excess(a) * self.weight(b)).cmp(&(excess(b) * self.weight(a))).then(b.cmp(&a))
@@ -157,29 +159,29 @@ impl Task {
         (excess(fullest) > noticeable).then(|| PlacementWarning::ZonesForceImbalance {
             node: self.members[fullest].id,
             zone: self.members[fullest].zone.clone(),
-            replicas: narrow(quotas[fullest]),
-            fair: narrow(fair[fullest].max(1)),
+            replicas: saturating_u32(quotas[fullest]),
+            fair: saturating_u32(fair[fullest].max(1)),
         })
     }
 
     fn few_zones(&self) -> Option<PlacementWarning> {
         let zones = self.spread.zones();
-        let together = (0..zones).map(|zone| self.spread.most(zone)).max().unwrap_or(0);
+        let together = (0..zones).map(|zone| self.spread.max_owners(zone)).max().unwrap_or(0);
         (1 < zones && zones < self.replicas).then(|| PlacementWarning::FewZones {
-            zones: narrow(zones),
+            zones: saturating_u32(zones),
             replicas: self.replicas(),
-            together: narrow(together),
+            together: saturating_u32(together),
         })
     }
 
-    fn out_of_reach(&self, node: usize) -> Option<PlacementWarning> {
+    fn unattainable_weight(&self, node: usize) -> Option<PlacementWarning> {
         let total = self.partition_replicas() as u64;
         let fair = total * self.weight(node) / self.weights;
         let others = self.weights - self.weight(node);
         (fair > self.count() as u64).then(|| PlacementWarning::WeightOutOfReach {
             node: self.members[node].id,
             weight: self.members[node].weight,
-            // One replica alone is never out of reach, so there is another one to divide by.
+            // With one replica every weight is attainable, so the divisor is not zero.
             weight_max: others / (self.replicas as u64 - 1),
             fair: u32::try_from(fair).expect("at most 65,536 partitions of 16 replicas"),
             partitions: self.partitions.count(),
@@ -187,8 +189,8 @@ impl Task {
     }
 
     fn few_partitions(&self) -> Option<PlacementWarning> {
-        let nodes = narrow(self.members.len());
-        let per_node = narrow(self.partition_replicas() / self.members.len());
+        let nodes = saturating_u32(self.members.len());
+        let per_node = saturating_u32(self.partition_replicas() / self.members.len());
         (per_node < PER_NODE_MIN).then(|| PlacementWarning::FewPartitions {
             per_node,
             partitions: self.partitions.count(),
@@ -206,14 +208,15 @@ impl Task {
     }
 }
 
-fn narrow(count: usize) -> u32 {
+fn saturating_u32(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// Below this many partition replicas per node we warn: one replica more is then over 1.5 % of a
-/// node's load, and the differences between partitions no longer even out.
+/// The number of partition replicas per node below which a warning is issued. One replica is then
+/// over 1.5 % of a node's load, and size differences between partitions no longer average out.
 const PER_NODE_MIN: u32 = 64;
 
-/// How far above its share zones may bring a node before we say so. Below it lies what no operator
-/// can change: 100 nodes in three zones cannot be three equal zones, and one of 33 holds 1 % more.
+/// The zone-induced excess over a node's share, in percent, above which a warning is issued. A
+/// smaller excess is unavoidable: with 100 nodes in three zones, a node in a zone of 33 holds 1 %
+/// more.
 const IMBALANCE_PERCENT: u64 = 2;

@@ -1,135 +1,142 @@
-//! Which partitions each node holds, so that all quotas are met exactly.
+//! Assigns partitions to nodes so that all quotas are met exactly.
 //!
-//! From the previous owners, in this order:
+//! Starting from the previous owners:
 //!
-//! 1. **Keep** who is still a member and whom the zones allow. If the zones have changed, owners
-//!    must be dropped; whom, is a first guess.
-//! 2. **Take back** dropped owners where that leads to a node below its quota. This mends the guess.
-//! 3. **Fill** vacant places with nodes below their quota.
-//! 4. **Relieve** nodes above their quota: a node below its own takes the place of one above.
-//! 5. **Repair** what is left. Sometimes the only node below its quota cannot take the place in
-//!    question, because it owns the partition already or its zone is full. Then another node takes
-//!    the place and gives one of its own to a third, and so on, until the chain ends at a node
-//!    below its quota:
+//! 1. **Keep** owners that are still members. If zone limits force drops, choose heuristically.
+//! 2. **Restore** dropped owners where that benefits a node below its quota, correcting step 1.
+//! 3. **Fill** vacant slots with nodes below their quota.
+//! 4. **Transfer** slots from nodes above their quota to nodes below it.
+//! 5. **Repair** the rest with chains of transfers.
+//!
+//! A chain is needed when no node below its quota can take a slot, because it already owns the
+//! partition or its zone is full. Another node then takes the slot and passes one of its own to a
+//! third node, and so on, until the chain ends at a node below its quota:
 //!
 //! ```text
 //!    n1 (one too many) ──partition 7──▶ n4 ──partition 2──▶ n6 (one too few)
 //! ```
 //!
-//! This is minimum-cost flow by successive cheapest paths, over the network partition → zone →
-//! node. A place costs one move, or nothing where the node held it before, so giving up a place that
-//! was moved already wins one back. At the start no move is made, and as no step can win one back
-//! then, no other way to the same holdings is cheaper. Each cheapest chain keeps it so, and what
-//! comes out moves **the least possible** for these quotas and zones (Ahuja, Magnanti and Orlin,
-//! "Network Flows", section 9.7). The direct ways of steps 3 and 4 are such chains of one link, only
-//! found faster: after step 2 no chain costs less than one move. The shortest of the cheapest chains
-//! never disturbs itself: if two of its links met in one partition and zone, going from the first
-//! one's giver straight to the second one's taker would be as cheap and shorter. And as an exact
-//! assignment exists, so does a chain.
+//! This is minimum-cost flow by successive shortest paths over the network partition → zone → node.
+//! A slot costs one move, or nothing if the node held it before, so giving up an already moved slot
+//! has negative cost. The initial state has no moves and no negative-cost steps, so it is optimal
+//! for its replica counts. Each cheapest chain preserves optimality, so the result has the
+//! **minimum number of moves** for these quotas and zones (Ahuja, Magnanti and Orlin, "Network
+//! Flows", section 9.7). Steps 3 and 4 are a faster way to find chains of one link: after step 2,
+//! every chain costs at least one move. The shortest cheapest chain never conflicts with itself: if
+//! two of its links shared a partition and zone, going directly from the first donor to the second
+//! receiver would be equally cheap and shorter. A chain always exists because an exact assignment
+//! exists.
 //!
-//! The least possible is not always what the quotas alone would need, `sum(max(0, quota - held))`.
-//! Where zones are tight, one or two more of them than replicas or fewer, a place that falls vacant
-//! must often be taken in a certain zone although the nodes of another one are to gain, and then
-//! places are passed on between zones. `tests/placement/scale.rs` shows how many.
+//! The minimum can exceed `sum(max(0, quota - held))`, the number of moves that the quotas alone
+//! require. When there are at most one or two more zones than replicas, a vacant slot must often be
+//! filled from one zone although the nodes of another are below their quota, so slots are passed
+//! between zones. `tests/integration/placement/scale.rs` measures the effect.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
-use super::Task;
+use super::PlacementProblem;
 
-/// Owners under way to their quotas. No partition ever holds more than its zones allow.
+/// A partial assignment that converges on the quotas and always respects the zone limits.
 pub(super) struct Assignment<'a> {
-    task: &'a Task,
+    task: &'a PlacementProblem,
     quotas: &'a [usize],
-    /// Per partition, in no order.
+    /// The owners of each partition, unordered.
     owners: Vec<Vec<usize>>,
-    /// Per partition, the owners from before who are members still, also those we dropped. To have
-    /// them costs nothing, all others must be moved there.
-    kept: Vec<Vec<usize>>,
-    /// Per node, the least any chain pays to come to it, as far as the searches know. It makes all
-    /// steps of later searches free or costly, never negative (Johnson's potentials).
-    price: Vec<i32>,
-    /// Per node, its partitions.
-    held: Vec<BTreeSet<usize>>,
-    /// Per node, how often it stands first, as far as that is known before the places are given.
-    firsts: Vec<usize>,
+    /// The previous owners of each partition that are still members, including dropped ones.
+    /// Assigning one of them costs no move.
+    previous_owners: Vec<Vec<usize>>,
+    /// The lowest known cost of a chain to each node. These potentials (Johnson) keep the edge
+    /// costs of later searches non-negative.
+    potential: Vec<i32>,
+    /// The partitions of each node.
+    replicas_held: Vec<BTreeSet<usize>>,
+    /// The number of partitions in which each node is the primary (first owner), as far as known
+    /// before the owners are ordered.
+    primary_counts: Vec<usize>,
 }
 
 impl<'a> Assignment<'a> {
-    /// Step 1: begins with whom we can keep.
-    pub fn new(task: &'a Task, quotas: &'a [usize]) -> Assignment<'a> {
+    /// Runs step 1: starts from the previous owners that can be kept.
+    pub fn new(task: &'a PlacementProblem, quotas: &'a [usize]) -> Assignment<'a> {
         let nodes = task.nodes().len();
-        let owners = task.before.iter().map(|places| places.iter().flatten().copied().collect());
+        let owners =
+            task.previous_slots.iter().map(|slots| slots.iter().flatten().copied().collect());
         let mut assignment = Assignment {
             task,
             quotas,
             owners: owners.collect(),
-            kept: Vec::new(),
-            price: vec![0; nodes],
-            held: vec![BTreeSet::new(); nodes],
-            firsts: vec![0; nodes],
+            previous_owners: Vec::new(),
+            potential: vec![0; nodes],
+            replicas_held: vec![BTreeSet::new(); nodes],
+            primary_counts: vec![0; nodes],
         };
         for (partition, owners) in assignment.owners.iter().enumerate() {
             for owner in owners {
-                assignment.held[*owner].insert(partition);
+                assignment.replicas_held[*owner].insert(partition);
             }
         }
-        assignment.count_firsts();
-        assignment.kept.clone_from(&assignment.owners);
+        assignment.count_primaries();
+        assignment.previous_owners.clone_from(&assignment.owners);
         for partition in 0..task.count() {
-            assignment.thin_out(partition);
+            assignment.enforce_zone_limits(partition);
         }
         assignment
     }
 
-    /// Steps 2 to 5.
+    /// Runs steps 2 to 5 and returns the owners of each partition.
     pub fn complete(mut self) -> Vec<Vec<usize>> {
-        self.take_back();
-        self.count_firsts();
+        self.restore_dropped_owners();
+        self.count_primaries();
         self.fill();
         for node in self.task.nodes() {
-            self.relieve_others_by(node);
+            self.transfer_surplus_to(node);
         }
         self.repair();
         for node in self.task.nodes() {
-            assert_eq!(self.held[node].len(), self.quotas[node], "the chains met every quota");
+            assert_eq!(
+                self.replicas_held[node].len(),
+                self.quotas[node],
+                "every quota must be met"
+            );
         }
         for owners in &self.owners {
-            assert_eq!(owners.len(), self.task.replicas, "the chains filled every place");
+            assert_eq!(owners.len(), self.task.replicas, "every slot must be filled");
             let crowded = self.task.spread.crowded(owners.iter().copied());
             let mut zones = owners.iter().map(|owner| self.task.spread.zone(*owner));
-            assert!(!zones.any(crowded), "no chain broke the rule of zones");
+            assert!(!zones.any(crowded), "zone limits must hold");
         }
         self.owners
     }
 
-    /// Drops owners while a zone holds too many.
-    fn thin_out(&mut self, partition: usize) {
-        let first = self.staying_first(partition);
-        while let Some(owner) = self.most_dispensable(partition, first) {
+    /// Drops owners until no zone exceeds its limit.
+    fn enforce_zone_limits(&mut self, partition: usize) {
+        let first = self.retained_primary(partition);
+        while let Some(owner) = self.owner_to_drop(partition, first) {
             self.remove(partition, owner);
         }
-        if let Some(first) = first.filter(|_| self.staying_first(partition).is_none()) {
-            self.firsts[first] -= 1;
+        if let Some(first) = first.filter(|_| self.retained_primary(partition).is_none()) {
+            self.primary_counts[first] -= 1;
         }
     }
 
-    /// Whom to drop from the crowded zones: the one farthest above its quota, of equals the last
-    /// one. A first owner that is not first too often is dropped only if it is much farther above.
-    fn most_dispensable(&self, partition: usize, first: Option<usize>) -> Option<usize> {
-        let patience = (self.task.count() / self.task.nodes().len() / FIRST_IS_WORTH).cast_signed();
+    /// Selects the owner in an overfull zone that is farthest above its quota, or the last one on a
+    /// tie. A primary within its share of primaries is selected only if it is much farther above.
+    fn owner_to_drop(&self, partition: usize, first: Option<usize>) -> Option<usize> {
+        let primary_bonus =
+            (self.task.count() / self.task.nodes().len() / PRIMARY_BONUS_DIVISOR).cast_signed();
         let owners = &self.owners[partition];
         let crowded = self.task.spread.crowded(owners.iter().copied());
-        let spare = |owner: usize| first == Some(owner) && !self.is_first_above_share(owner);
+        let spare = |owner: usize| first == Some(owner) && !self.is_primary_above_share(owner);
         owners
             .iter()
             .copied()
             .filter(|owner| crowded(self.task.spread.zone(*owner)))
-            .max_by_key(|owner| self.excess(*owner) - if spare(*owner) { patience } else { 0 })
+            .max_by_key(|owner| self.excess(*owner) - if spare(*owner) { primary_bonus } else { 0 })
     }
 
-    /// Gives every vacant place to a node below its quota, where one fits: the nearest on the ring,
-    /// or for the first place the one that is first too seldom.
+    /// Fills vacant slots with nodes below their quota where possible: the nearest node on the
+    /// ring, or for the first slot the node with the lowest primary load.
     fn fill(&mut self) {
         let task = self.task;
         let mut below: Vec<usize> = task.nodes().filter(|node| self.excess(*node) < 0).collect();
@@ -137,17 +144,20 @@ impl<'a> Assignment<'a> {
             if self.vacant(partition) == 0 {
                 continue;
             }
-            if self.loses_first(partition) {
-                let takers = below.iter().copied().filter(|node| self.may_take(partition, *node));
+            if self.loses_primary(partition) {
+                let receivers =
+                    below.iter().copied().filter(|node| self.may_take(partition, *node));
                 let distance = |node: usize| task.distance(partition, node);
                 let nearest = |a: usize, b: usize| distance(a).cmp(&distance(b));
-                let seldom = |a: &usize, b: &usize| self.cmp_firsts(*a, *b).then(nearest(*a, *b));
-                if let Some(node) = takers.min_by(seldom) {
+                let by_primary_load =
+                    |a: &usize, b: &usize| self.cmp_primary_load(*a, *b).then(nearest(*a, *b));
+                if let Some(node) = receivers.min_by(by_primary_load) {
                     self.add(partition, node);
-                    self.firsts[node] += 1;
+                    self.primary_counts[node] += 1;
                 }
             }
-            // The same order either way. A walk soon meets one of many, and seldom one of few.
+            // Both branches yield the same order. Walking the ring is faster when there are many
+            // candidates, and sorting is faster when there are few.
             let nearest: Box<dyn Iterator<Item = usize>> = if below.len() > task.nodes().len() / 16
             {
                 Box::new(task.ring_order(partition))
@@ -168,29 +178,29 @@ impl<'a> Assignment<'a> {
         }
     }
 
-    /// Lets a node below its quota take places from nodes above theirs, near partitions first:
-    /// first places as long as that evens out who is first, then other places, then any.
-    fn relieve_others_by(&mut self, taker: usize) {
-        if self.excess(taker) >= 0 {
+    /// Transfers slots from nodes above their quota to `receiver`, nearest partitions first:
+    /// primary slots while that improves the primary balance, then other slots, then any slots.
+    fn transfer_surplus_to(&mut self, receiver: usize) {
+        if self.excess(receiver) >= 0 {
             return;
         }
         let task = self.task;
-        for wish in [Wish::First, Wish::NotFirst, Wish::Any] {
-            if wish == Wish::First && !self.somebody_is_first_too_often(taker) {
+        for filter in [SlotFilter::First, SlotFilter::NotFirst, SlotFilter::Any] {
+            if filter == SlotFilter::First && !self.has_excess_primary_donor(receiver) {
                 continue;
             }
-            for partition in task.nearest(taker) {
-                if let Some(giver) = self.giver(partition, taker, wish) {
-                    if self.staying_first(partition) == Some(giver) {
-                        self.firsts[giver] -= 1;
-                        self.firsts[taker] += 1;
+            for partition in task.nearest(receiver) {
+                if let Some(donor) = self.donor(partition, receiver, filter) {
+                    if self.retained_primary(partition) == Some(donor) {
+                        self.primary_counts[donor] -= 1;
+                        self.primary_counts[receiver] += 1;
                     }
-                    self.remove(partition, giver);
-                    self.add(partition, taker);
-                    if self.excess(taker) >= 0 {
+                    self.remove(partition, donor);
+                    self.add(partition, receiver);
+                    if self.excess(receiver) >= 0 {
                         return;
                     }
-                    if wish == Wish::First && !self.somebody_is_first_too_often(taker) {
+                    if filter == SlotFilter::First && !self.has_excess_primary_donor(receiver) {
                         break;
                     }
                 }
@@ -198,36 +208,38 @@ impl<'a> Assignment<'a> {
         }
     }
 
-    /// Whose place in this partition the taker may have.
-    fn giver(&self, partition: usize, taker: usize, wish: Wish) -> Option<usize> {
+    /// Returns an owner whose slot in this partition `receiver` may take.
+    fn donor(&self, partition: usize, receiver: usize, filter: SlotFilter) -> Option<usize> {
         let owners = &self.owners[partition];
-        if owners.contains(&taker) {
+        if owners.contains(&receiver) {
             return None;
         }
-        let first = self.staying_first(partition);
-        let suits = |giver: usize| match wish {
-            Wish::First => first == Some(giver) && self.is_first_too_often(giver, taker),
-            Wish::NotFirst => first != Some(giver),
-            Wish::Any => true,
+        let first = self.retained_primary(partition);
+        let matches_filter = |donor: usize| match filter {
+            SlotFilter::First => {
+                first == Some(donor) && self.improves_primary_balance(donor, receiver)
+            }
+            SlotFilter::NotFirst => first != Some(donor),
+            SlotFilter::Any => true,
         };
-        let fits = |giver: usize| {
-            let others = owners.iter().copied().filter(|owner| *owner != giver);
-            self.task.spread.room(others)(self.task.spread.zone(taker))
+        let fits = |donor: usize| {
+            let others = owners.iter().copied().filter(|owner| *owner != donor);
+            self.task.spread.capacity_check(others)(self.task.spread.zone(receiver))
         };
         owners
             .iter()
             .copied()
-            .filter(|giver| self.excess(*giver) > 0 && suits(*giver) && fits(*giver))
-            .max_by_key(|giver| self.excess(*giver))
+            .filter(|donor| self.excess(*donor) > 0 && matches_filter(*donor) && fits(*donor))
+            .max_by_key(|donor| self.excess(*donor))
     }
 
-    /// Takes dropped owners back, as long as chains of such ones lead to a node below its quota.
-    /// Afterwards every way from a vacancy or a surplus to such a node costs one move at least.
-    fn take_back(&mut self) {
+    /// Restores dropped owners while a chain of them leads to a node below its quota. Afterwards,
+    /// every chain from a vacancy or surplus to such a node costs at least one move.
+    fn restore_dropped_owners(&mut self) {
         let mut exhausted = vec![false; self.task.nodes().len()];
         for origin in self.origins() {
             while self.is_open(origin) {
-                let search = Search::new(self, 0, exhausted);
+                let search = ChainSearch::new(self, 0, exhausted);
                 let (search, end) = self.search(search, origin);
                 exhausted = search.exhausted;
                 match end {
@@ -241,22 +253,21 @@ impl<'a> Assignment<'a> {
                 }
             }
         }
-        self.price = exhausted.iter().map(|exhausted| i32::from(!exhausted)).collect();
+        self.potential = exhausted.iter().map(|exhausted| i32::from(!exhausted)).collect();
     }
 
-    /// Ends what the direct ways could not: chains from every vacant place and from every node
-    /// above its quota.
+    /// Resolves the remaining vacancies and surpluses with chains of transfers.
     fn repair(&mut self) {
         for origin in self.origins() {
             while self.is_open(origin) {
-                let nobody = vec![false; self.task.nodes().len()];
-                let search = Search::new(self, i32::MAX, nobody);
+                let none_exhausted = vec![false; self.task.nodes().len()];
+                let search = ChainSearch::new(self, i32::MAX, none_exhausted);
                 let (search, end) = self.search(search, origin);
-                let end = end.expect("an exact assignment exists, so a chain to it does");
+                let end = end.expect("a chain exists because an exact assignment exists");
                 self.make_moves(&search.best, end);
-                let farthest = search.reduced(end).expect("the chain reached its end");
-                for (node, price) in self.price.iter_mut().enumerate() {
-                    *price += search.reduced(node).map_or(farthest, |cost| cost.min(farthest));
+                let farthest = search.reduced(end).expect("the search reached the end node");
+                for (node, potential) in self.potential.iter_mut().enumerate() {
+                    *potential += search.reduced(node).map_or(farthest, |cost| cost.min(farthest));
                 }
             }
         }
@@ -275,12 +286,12 @@ impl<'a> Assignment<'a> {
         }
     }
 
-    /// Finds the cheapest chain from the origin to a node below its quota, of equals the shortest.
-    fn search(&self, mut search: Search, origin: Origin) -> (Search, Option<usize>) {
+    /// Finds the cheapest chain from the origin to a node below its quota, preferring the shortest.
+    fn search(&self, mut search: ChainSearch, origin: Origin) -> (ChainSearch, Option<usize>) {
         match origin {
             Origin::Vacancy { partition } => {
                 let start = Chain { moves: 0, links: 0, last: None };
-                self.offer(&mut search, start, Link { partition, giver: None });
+                self.offer(&mut search, start, ChainLink { partition, donor: None });
             }
             Origin::Surplus { node } => {
                 search.reach(node, Chain { moves: 0, links: 0, last: None });
@@ -290,26 +301,27 @@ impl<'a> Assignment<'a> {
             if self.excess(node) < 0 {
                 return (search, Some(node));
             }
-            for &partition in &self.held[node] {
-                self.offer(&mut search, chain, Link { partition, giver: Some(node) });
+            for &partition in &self.replicas_held[node] {
+                self.offer(&mut search, chain, ChainLink { partition, donor: Some(node) });
             }
         }
         (search, None)
     }
 
-    /// Makes the chain one link longer, to every node that may take the place.
-    fn offer(&self, search: &mut Search, chain: Chain, link: Link) {
+    /// Extends the chain by one link to every node that may take the slot.
+    fn offer(&self, search: &mut ChainSearch, chain: Chain, link: ChainLink) {
         let spread = &self.task.spread;
         let owners = &self.owners[link.partition];
-        let kept = &self.kept[link.partition];
-        let room = spread.room(owners.iter().copied().filter(|owner| Some(*owner) != link.giver));
-        let undone = link.giver.is_some_and(|giver| !kept.contains(&giver));
+        let previous_owners = &self.previous_owners[link.partition];
+        let has_capacity = spread
+            .capacity_check(owners.iter().copied().filter(|owner| Some(*owner) != link.donor));
+        let undone = link.donor.is_some_and(|donor| !previous_owners.contains(&donor));
         let links = chain.links + 1;
         assert!(links <= self.task.nodes().len(), "a shortest chain passes each node once");
         let longer = |moves: i32| Chain { moves, links, last: Some(link) };
         let taken_back = longer(chain.moves - i32::from(undone));
-        for &node in kept {
-            if !owners.contains(&node) && room(spread.zone(node)) {
+        for &node in previous_owners {
+            if !owners.contains(&node) && has_capacity(spread.zone(node)) {
                 search.reach(node, taken_back);
             }
         }
@@ -318,151 +330,152 @@ impl<'a> Assignment<'a> {
             return;
         }
         for zone in 0..spread.zones() {
-            if !search.is_news(zone, moved) || !room(zone) {
+            if !search.improves_zone(zone, moved) || !has_capacity(zone) {
                 continue;
             }
-            let cover = &mut search.covers[zone];
-            let is_covered = cover.best.is_some_and(|best| best <= moved.cost());
+            let zone_offer = &mut search.zone_offers[zone];
+            let is_covered = zone_offer.best.is_some_and(|best| best <= moved.cost());
             let candidates =
-                if is_covered { cover.left_out.as_slice() } else { spread.nodes(zone) };
-            let (left_out, takers): (Vec<usize>, Vec<usize>) =
+                if is_covered { zone_offer.excluded.as_slice() } else { spread.nodes(zone) };
+            let (excluded, receivers): (Vec<usize>, Vec<usize>) =
                 candidates.iter().partition(|node| owners.contains(node));
             if !is_covered {
-                *cover = Cover { best: Some(moved.cost()), left_out };
+                *zone_offer = ZoneOffer { best: Some(moved.cost()), excluded };
             }
-            for node in takers {
+            for node in receivers {
                 search.reach(node, moved);
             }
         }
     }
 
-    /// Makes the moves of the chain that ends at this node.
+    /// Applies the transfers of the chain that ends at node `end`.
     fn make_moves(&mut self, best: &[Option<Chain>], end: usize) {
-        let mut taker = Some(end);
-        while let Some(node) = taker {
-            let Some(Link { partition, giver }) = best[node].and_then(|chain| chain.last) else {
+        let mut receiver = Some(end);
+        while let Some(node) = receiver {
+            let Some(ChainLink { partition, donor }) = best[node].and_then(|chain| chain.last)
+            else {
                 break;
             };
-            if let Some(giver) = giver {
-                self.remove(partition, giver);
+            if let Some(donor) = donor {
+                self.remove(partition, donor);
             }
             self.add(partition, node);
-            taker = giver;
+            receiver = donor;
         }
     }
 
     fn add(&mut self, partition: usize, node: usize) {
         self.owners[partition].push(node);
-        self.held[node].insert(partition);
+        self.replicas_held[node].insert(partition);
     }
 
     fn remove(&mut self, partition: usize, node: usize) {
         self.owners[partition].retain(|owner| *owner != node);
-        self.held[node].remove(&partition);
+        self.replicas_held[node].remove(&partition);
     }
 
-    /// How many replicas a node holds above its quota; negative below.
+    /// Returns the node's replica count minus its quota.
     fn excess(&self, node: usize) -> isize {
-        self.held[node].len().cast_signed() - self.quotas[node].cast_signed()
+        self.replicas_held[node].len().cast_signed() - self.quotas[node].cast_signed()
     }
 
     fn vacant(&self, partition: usize) -> usize {
         self.task.replicas - self.owners[partition].len()
     }
 
-    /// Whether a node below its quota may take a vacant place.
+    /// Returns true if the node is below its quota and may take a vacant slot of the partition.
     fn may_take(&self, partition: usize, node: usize) -> bool {
         let owners = &self.owners[partition];
         self.excess(node) < 0
             && !owners.contains(&node)
-            && self.task.spread.room(owners.iter().copied())(self.task.spread.zone(node))
+            && self.task.spread.capacity_check(owners.iter().copied())(self.task.spread.zone(node))
     }
 
-    /// Who was first in this partition and still is.
-    fn staying_first(&self, partition: usize) -> Option<usize> {
-        let first = self.task.before[partition].first().copied().flatten();
+    /// Returns the previous primary of the partition if it is still an owner.
+    fn retained_primary(&self, partition: usize) -> Option<usize> {
+        let first = self.task.previous_slots[partition].first().copied().flatten();
         first.filter(|node| self.owners[partition].contains(node))
     }
 
-    fn count_firsts(&mut self) {
-        self.firsts.fill(0);
+    fn count_primaries(&mut self) {
+        self.primary_counts.fill(0);
         for partition in 0..self.task.count() {
-            if let Some(first) = self.staying_first(partition) {
-                self.firsts[first] += 1;
+            if let Some(first) = self.retained_primary(partition) {
+                self.primary_counts[first] += 1;
             }
         }
     }
 
-    /// Whether others stay in this partition and its first owner does not.
-    fn loses_first(&self, partition: usize) -> bool {
-        self.staying_first(partition).is_none() && !self.owners[partition].is_empty()
+    /// Returns true if the partition keeps some owners but not its primary.
+    fn loses_primary(&self, partition: usize) -> bool {
+        self.retained_primary(partition).is_none() && !self.owners[partition].is_empty()
     }
 
-    /// Whether a node is first more often than its weight makes fair.
-    fn is_first_above_share(&self, node: usize) -> bool {
-        self.firsts[node] as u64 * self.task.weights
+    /// Returns true if the node is primary for more partitions than its weight warrants.
+    fn is_primary_above_share(&self, node: usize) -> bool {
+        self.primary_counts[node] as u64 * self.task.weights
             > self.task.count() as u64 * self.task.weight(node)
     }
 
-    fn cmp_firsts(&self, a: usize, b: usize) -> std::cmp::Ordering {
+    fn cmp_primary_load(&self, a: usize, b: usize) -> std::cmp::Ordering {
         let key = |node: usize, other: usize| {
-            (2 * self.firsts[node] as u64 + 1) * self.task.weight(other)
+            (2 * self.primary_counts[node] as u64 + 1) * self.task.weight(other)
         };
         key(a, b).cmp(&key(b, a))
     }
 
-    /// Whether any node above its quota could give the taker a first place.
-    fn somebody_is_first_too_often(&self, taker: usize) -> bool {
-        let mut givers = self.task.nodes().filter(|giver| self.excess(*giver) > 0);
-        givers.any(|giver| self.is_first_too_often(giver, taker))
+    /// Returns true if any node above its quota should give `receiver` a primary slot.
+    fn has_excess_primary_donor(&self, receiver: usize) -> bool {
+        let mut donors = self.task.nodes().filter(|donor| self.excess(*donor) > 0);
+        donors.any(|donor| self.improves_primary_balance(donor, receiver))
     }
 
-    /// Whether it evens out who is first if the giver is first once less and the taker once more.
-    fn is_first_too_often(&self, giver: usize, taker: usize) -> bool {
-        let before = (2 * self.firsts[giver] as u64).saturating_sub(1) * self.task.weight(taker);
-        let after = (2 * self.firsts[taker] as u64 + 1) * self.task.weight(giver);
+    /// Returns true if moving one primary slot from `donor` to `receiver` improves the balance.
+    fn improves_primary_balance(&self, donor: usize, receiver: usize) -> bool {
+        let before =
+            (2 * self.primary_counts[donor] as u64).saturating_sub(1) * self.task.weight(receiver);
+        let after = (2 * self.primary_counts[receiver] as u64 + 1) * self.task.weight(donor);
         after < before
     }
 }
 
-/// How much farther above its quota a first owner must be than another to be dropped before it, as
-/// a part of the times a node is first on average. When a second zone joins a cluster of one, 0
-/// lets the new node be first 4 times as often as its share.
-const FIRST_IS_WORTH: usize = 4;
+/// Controls how strongly primaries are protected from being dropped: the bonus is the average
+/// number of primaries per node divided by this value. Without a bonus, a node that adds a second
+/// zone to a single-zone cluster gets 4 times its share of primaries.
+const PRIMARY_BONUS_DIVISOR: usize = 4;
 
-/// Which places a node would like to take over.
+/// The kind of slot that a node tries to take over.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Wish {
+enum SlotFilter {
     First,
     NotFirst,
     Any,
 }
 
-/// Where a chain begins.
+/// The start of a chain of transfers.
 #[derive(Clone, Copy)]
 enum Origin {
-    /// A place without an owner.
+    /// A slot without an owner.
     Vacancy { partition: usize },
     /// A node above its quota.
     Surplus { node: usize },
 }
 
-/// One step of a chain: a place in this partition, and who gives it up. A vacant place has no
-/// giver.
+/// One step of a chain: a slot in this partition and the node that gives it up, if any.
 #[derive(Clone, Copy)]
-struct Link {
+struct ChainLink {
     partition: usize,
-    giver: Option<usize>,
+    donor: Option<usize>,
 }
 
 /// The best chain so far from the origin to some node.
 #[derive(Clone, Copy)]
 struct Chain {
-    /// Replicas it moves, less those whose move it undoes.
+    /// The number of replicas moved, minus the number of moves undone.
     moves: i32,
     links: usize,
-    /// Its last link. None at the origin.
-    last: Option<Link>,
+    /// The last link, or `None` at the origin.
+    last: Option<ChainLink>,
 }
 
 impl Chain {
@@ -471,38 +484,38 @@ impl Chain {
     }
 }
 
-/// A search for a chain: Dijkstra's, with prices that keep the steps from being negative.
-struct Search {
+/// Dijkstra's search for a chain, with potentials that keep edge costs non-negative.
+struct ChainSearch {
     /// The best chain to each node.
     best: Vec<Option<Chain>>,
-    price: Vec<i32>,
-    /// Reached nodes by reduced cost, links, and when they were reached.
+    potential: Vec<i32>,
+    /// Reached nodes, ordered by reduced cost, chain length and insertion order.
     queue: BinaryHeap<Reverse<(i32, usize, usize, usize)>>,
     reached: usize,
-    /// Per zone.
-    covers: Vec<Cover>,
-    /// Chains that move more are not looked for.
+    /// Indexed by zone.
+    zone_offers: Vec<ZoneOffer>,
+    /// The maximum cost of a chain to consider.
     moves_max: i32,
-    /// Nodes known to lead nowhere.
+    /// Nodes from which no chain leads to a node below its quota.
     exhausted: Vec<bool>,
 }
 
-/// What all nodes of a zone have been offered.
+/// The best cost offered to all nodes of a zone so far.
 #[derive(Clone, Default)]
-struct Cover {
+struct ZoneOffer {
     best: Option<(i32, usize)>,
-    /// Except to these.
-    left_out: Vec<usize>,
+    /// The nodes that could not take the offer.
+    excluded: Vec<usize>,
 }
 
-impl Search {
-    fn new(assignment: &Assignment, moves_max: i32, exhausted: Vec<bool>) -> Search {
-        Search {
-            best: vec![None; assignment.price.len()],
-            price: assignment.price.clone(),
+impl ChainSearch {
+    fn new(assignment: &Assignment, moves_max: i32, exhausted: Vec<bool>) -> ChainSearch {
+        ChainSearch {
+            best: vec![None; assignment.potential.len()],
+            potential: assignment.potential.clone(),
             queue: BinaryHeap::new(),
             reached: 0,
-            covers: vec![Cover::default(); assignment.task.spread.zones()],
+            zone_offers: vec![ZoneOffer::default(); assignment.task.spread.zones()],
             moves_max,
             exhausted,
         }
@@ -512,35 +525,35 @@ impl Search {
         let is_better = self.best[node].is_none_or(|best| chain.cost() < best.cost());
         if is_better && chain.moves <= self.moves_max && !self.exhausted[node] {
             self.best[node] = Some(chain);
-            let reduced = chain.moves - self.price[node];
+            let reduced = chain.moves - self.potential[node];
             self.queue.push(Reverse((reduced, chain.links, self.reached, node)));
             self.reached += 1;
         }
     }
 
-    /// Whether such a chain to every node of the zone would be better than what some of them have.
-    /// Once they have had an offer as good, it is news only to those who could not take that one
-    /// because they own its partition already.
-    fn is_news(&self, zone: usize, chain: Chain) -> bool {
+    /// Returns true if offering this chain to the zone could improve the best chain of any of its
+    /// nodes. After an equally good offer, only nodes that were excluded from it because they
+    /// already own its partition can benefit.
+    fn improves_zone(&self, zone: usize, chain: Chain) -> bool {
         let is_better = |best: Option<Chain>| best.is_none_or(|best| chain.cost() < best.cost());
-        let Cover { best, left_out } = &self.covers[zone];
+        let ZoneOffer { best, excluded } = &self.zone_offers[zone];
         let is_covered = best.is_some_and(|best| best <= chain.cost());
-        !is_covered || left_out.iter().any(|node| is_better(self.best[*node]))
+        !is_covered || excluded.iter().any(|node| is_better(self.best[*node]))
     }
 
-    /// The nearest node that was not looked at yet, with its chain.
+    /// Removes the nearest unvisited node from the queue and returns it with its chain.
     fn nearest(&mut self) -> Option<(usize, Chain)> {
         loop {
             let Reverse((reduced, links, _, node)) = self.queue.pop()?;
-            let chain = self.best[node].expect("it was reached");
-            if (reduced, links) == (chain.moves - self.price[node], chain.links) {
+            let chain = self.best[node].expect("a queued node has a chain");
+            if (reduced, links) == (chain.moves - self.potential[node], chain.links) {
                 return Some((node, chain));
             }
         }
     }
 
-    /// What it costs to reach a node, less its price.
+    /// Returns the cost of reaching a node minus its potential.
     fn reduced(&self, node: usize) -> Option<i32> {
-        self.best[node].map(|chain| chain.moves - self.price[node])
+        self.best[node].map(|chain| chain.moves - self.potential[node])
     }
 }

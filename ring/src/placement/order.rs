@@ -1,56 +1,56 @@
-//! In which order a partition's owners stand.
+//! Orders the owners of each partition.
 //!
-//! An owner that stays keeps its place; newcomers take the vacant places in ring order. Requests go
-//! to the first owner first and buckets with a smaller N use the first ones only, so being first is
-//! load, and we even it out: as long as a node is first too often, it hands the first place of a
-//! partition to another newcomer there, who may hand on one of its own, until it reaches a node
-//! that is first too seldom. (Harvey, Ladner, Lovász and Tamir, "Semi-matchings for bipartite
-//! graphs and load balancing", 2006: without such a path the balance is the best there is.) In a
-//! fresh placement all owners are newcomers, and all nodes of equal weight end within one of each
-//! other unless their zones keep them apart.
+//! A remaining owner keeps its slot, and new owners fill the vacant slots in ring order. Requests
+//! go to the first owner (the primary) first, and buckets with a smaller N use only the leading
+//! owners, so the primary role is balanced across nodes. A node with too many primaries passes one
+//! to another new owner of that partition, which may pass on one of its own, until a node with too
+//! few is reached. When no such path exists, the balance is optimal (Harvey, Ladner, Lovász and
+//! Tamir, "Semi-matchings for bipartite graphs and load balancing", 2006). In an initial placement
+//! all owners are new, so nodes of equal weight differ by at most one primary unless zones prevent
+//! it.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::Task;
+use super::PlacementProblem;
 
 /// Puts the owners of every partition in order.
-pub(super) fn places(task: &Task, owners: Vec<Vec<usize>>) -> Vec<Vec<usize>> {
-    let mut order = Order::new(task, owners);
-    order.even_out();
-    order.partitions.into_iter().map(Places::filled).collect()
+pub(super) fn order_owners(task: &PlacementProblem, owners: Vec<Vec<usize>>) -> Vec<Vec<usize>> {
+    let mut order = PrimaryBalancer::new(task, owners);
+    order.balance();
+    order.partitions.into_iter().map(OwnerSlots::filled).collect()
 }
 
-struct Order<'a> {
-    task: &'a Task,
-    partitions: Vec<Places>,
-    /// Per node, the partitions it is first in and might hand on.
-    first_in: Vec<BTreeSet<usize>>,
-    /// Per node, the partitions it is first in and stays first in.
-    first_for_good: Vec<usize>,
+struct PrimaryBalancer<'a> {
+    task: &'a PlacementProblem,
+    partitions: Vec<OwnerSlots>,
+    /// For each node, the partitions whose primary role it holds and may pass on.
+    movable_primaries: Vec<BTreeSet<usize>>,
+    /// For each node, the number of partitions in which it remains the primary.
+    fixed_primaries: Vec<usize>,
 }
 
 /// The owners of one partition.
-struct Places {
-    /// Who stays where it was; `None` is vacant.
+struct OwnerSlots {
+    /// The owner that remains in each slot, or `None` if the slot is vacant.
     staying: Vec<Option<usize>>,
-    /// Who takes the vacant places, in this order.
+    /// The nodes that fill the vacant slots, in order.
     newcomers: Vec<usize>,
 }
 
-impl Places {
-    fn new(task: &Task, partition: usize, owners: &[usize]) -> Places {
-        let before = &task.before[partition];
-        let place = |place: usize| before.get(place).copied().flatten();
+impl OwnerSlots {
+    fn new(task: &PlacementProblem, partition: usize, owners: &[usize]) -> OwnerSlots {
+        let before = &task.previous_slots[partition];
+        let previous_owner = |previous_owner: usize| before.get(previous_owner).copied().flatten();
         let staying: Vec<Option<usize>> = (0..task.replicas)
-            .map(|index| place(index).filter(|node| owners.contains(node)))
+            .map(|index| previous_owner(index).filter(|node| owners.contains(node)))
             .collect();
         let is_new = |node: &usize| !staying.contains(&Some(*node));
         let mut newcomers: Vec<usize> = owners.iter().copied().filter(is_new).collect();
         newcomers.sort_by_key(|node| task.distance(partition, *node));
-        Places { newcomers, staying }
+        OwnerSlots { newcomers, staying }
     }
 
-    /// Who may be first: one of the newcomers if the first place is vacant.
+    /// Returns the candidates for primary: the new owners, if the first slot is vacant.
     fn candidates(&self) -> &[usize] {
         match self.staying.first() {
             Some(None) => &self.newcomers,
@@ -60,42 +60,42 @@ impl Places {
 
     fn filled(self) -> Vec<usize> {
         let mut newcomers = self.newcomers.into_iter();
-        let fill = |place: Option<usize>| place.or_else(|| newcomers.next());
+        let fill = |slot: Option<usize>| slot.or_else(|| newcomers.next());
         self.staying
             .into_iter()
             .map(fill)
-            .map(|node| node.expect("as many owners as places"))
+            .map(|node| node.expect("there is one owner per slot"))
             .collect()
     }
 }
 
-impl<'a> Order<'a> {
-    fn new(task: &'a Task, owners: Vec<Vec<usize>>) -> Order<'a> {
-        let partitions: Vec<Places> = owners
+impl<'a> PrimaryBalancer<'a> {
+    fn new(task: &'a PlacementProblem, owners: Vec<Vec<usize>>) -> PrimaryBalancer<'a> {
+        let partitions: Vec<OwnerSlots> = owners
             .iter()
             .enumerate()
-            .map(|(partition, owners)| Places::new(task, partition, owners))
+            .map(|(partition, owners)| OwnerSlots::new(task, partition, owners))
             .collect();
-        let mut first_in = vec![BTreeSet::new(); task.nodes().len()];
-        let mut first_for_good = vec![0; task.nodes().len()];
-        for (partition, places) in partitions.iter().enumerate() {
-            match (places.staying[0], places.newcomers.first()) {
-                (Some(node), _) => first_for_good[node] += 1,
+        let mut movable_primaries = vec![BTreeSet::new(); task.nodes().len()];
+        let mut fixed_primaries = vec![0; task.nodes().len()];
+        for (partition, slots) in partitions.iter().enumerate() {
+            match (slots.staying[0], slots.newcomers.first()) {
+                (Some(node), _) => fixed_primaries[node] += 1,
                 (None, Some(node)) => {
-                    first_in[*node].insert(partition);
+                    movable_primaries[*node].insert(partition);
                 }
                 (None, None) => {}
             }
         }
-        Order { task, partitions, first_in, first_for_good }
+        PrimaryBalancer { task, partitions, movable_primaries, fixed_primaries }
     }
 
-    fn even_out(&mut self) {
-        // Each step makes the sum of squares smaller, so this ends.
+    fn balance(&mut self) {
+        // Each step reduces the sum of squared loads, so the loop terminates.
         loop {
             let mut improved = false;
             for node in self.task.nodes() {
-                while self.relieve(node) {
+                while self.shed_primary(node) {
                     improved = true;
                 }
             }
@@ -105,9 +105,10 @@ impl<'a> Order<'a> {
         }
     }
 
-    /// Takes one first place from this node, if that makes the load more even.
-    fn relieve(&mut self, node: usize) -> bool {
-        // How each node would come to one more first place: partition, and who hands it on.
+    /// Moves one primary slot away from this node if that improves the balance.
+    fn shed_primary(&mut self, node: usize) -> bool {
+        // Search breadth-first. `through` records the partition and donor by which each node could
+        // gain a primary slot.
         let mut least = node;
         for other in self.task.nodes() {
             if self.prefers(other, least) {
@@ -115,23 +116,23 @@ impl<'a> Order<'a> {
             }
         }
         if !self.is_fairer(node, least) {
-            return false; // as even as can be, whomever we reached
+            return false; // no receiver can improve the balance
         }
         let mut through: Vec<Option<(usize, usize)>> = vec![None; self.task.nodes().len()];
         let mut queue = VecDeque::from([node]);
         let mut receiver = node;
-        'search: while let Some(giver) = queue.pop_front() {
-            for &partition in &self.first_in[giver] {
+        'search: while let Some(donor) = queue.pop_front() {
+            for &partition in &self.movable_primaries[donor] {
                 for &next in self.partitions[partition].candidates() {
                     if next == node || through[next].is_some() {
                         continue;
                     }
-                    through[next] = Some((partition, giver));
+                    through[next] = Some((partition, donor));
                     queue.push_back(next);
                     if receiver == node || self.prefers(next, receiver) {
                         receiver = next;
                         if !self.prefers(least, receiver) {
-                            break 'search; // nobody is better
+                            break 'search; // no better receiver exists
                         }
                     }
                 }
@@ -141,30 +142,31 @@ impl<'a> Order<'a> {
             return false;
         }
         let mut next = receiver;
-        while let Some((partition, giver)) = through[next] {
-            self.first_in[giver].remove(&partition);
-            self.first_in[next].insert(partition);
+        while let Some((partition, donor)) = through[next] {
+            self.movable_primaries[donor].remove(&partition);
+            self.movable_primaries[next].insert(partition);
             let newcomers = &mut self.partitions[partition].newcomers;
             newcomers.retain(|other| *other != next);
             newcomers.insert(0, next);
-            next = giver;
+            next = donor;
         }
         true
     }
 
     fn load(&self, node: usize) -> u64 {
-        (self.first_for_good[node] + self.first_in[node].len()) as u64
+        (self.fixed_primaries[node] + self.movable_primaries[node].len()) as u64
     }
 
-    /// Whether `a` is the better one to be first once more, for its weight.
+    /// Returns true if `a` is a better choice than `b` for one more primary slot, given their
+    /// weights.
     fn prefers(&self, a: usize, b: usize) -> bool {
         (2 * self.load(a) + 1) * self.task.weight(b) < (2 * self.load(b) + 1) * self.task.weight(a)
     }
 
-    /// Whether the load is more even once `giver` is first once less and `receiver` once more.
-    fn is_fairer(&self, giver: usize, receiver: usize) -> bool {
-        let before = (2 * self.load(giver)).saturating_sub(1) * self.task.weight(receiver);
-        let after = (2 * self.load(receiver) + 1) * self.task.weight(giver);
+    /// Returns true if moving one primary slot from `donor` to `receiver` improves the balance.
+    fn is_fairer(&self, donor: usize, receiver: usize) -> bool {
+        let before = (2 * self.load(donor)).saturating_sub(1) * self.task.weight(receiver);
+        let after = (2 * self.load(receiver) + 1) * self.task.weight(donor);
         after < before
     }
 }

@@ -1,44 +1,48 @@
-//! How many partition replicas each node shall hold.
+//! Computes the number of partition replicas for each node.
 //!
-//! A node's **share** is in proportion to its weight, as far as the limits allow: a node holds each
-//! partition once, and a zone between its `least` and its `most` owners of each partition. Where no
-//! limit is reached all nodes have the same share per weight; a zone at its limit has its own; a
-//! node at its limit holds one replica of every partition.
+//! A node's **share** is proportional to its weight, subject to two limits: a node holds each
+//! partition at most once, and a zone holds between `min_owners` and `max_owners` replicas of each
+//! partition. If no limit is reached, all nodes have the same share per unit of weight. A zone at
+//! its limit has its own rate, and a node at its limit holds one replica of every partition.
 //!
-//! A **quota** is the share in whole numbers: rounded down, or up for as many nodes as it takes to
-//! place every replica. So a node is never a whole partition away from its share. (The method of
-//! Webster and Sainte-Laguë alone, which we used before, lets rounding add up: among 900 nodes of
-//! weight 1 and 100 of weight 3 the heavy ones came out 1.4 below.) Rounding up first takes those
-//! who hold so much already, which moves the least, then the nodes for whom one more is the least
-//! for their weight.
+//! A **quota** is the share rounded down, or rounded up for as many nodes as needed to assign every
+//! replica, so it differs from the share by less than one. (The Webster/Sainte-Laguë method alone
+//! accumulates rounding errors: with 900 nodes of weight 1 and 100 of weight 3, the heavy nodes
+//! were 1.4 below their share.) Nodes that already hold the higher count are rounded up first,
+//! which minimizes moves, followed by those with the lowest load relative to their weight.
 
-use super::{Spread, Task};
+use super::{PlacementProblem, ZoneLimits};
 
-/// The quota of each node that holds so many before. They add up to `replicas` for each partition,
-/// and an assignment that meets them exactly and respects the zones exists: giving every node
-/// `quota / partitions` of each partition would be one, and a flow with whole bounds that can be met
-/// in fractions can be met in whole numbers. For the same reason such quotas exist at all: the
-/// shares themselves obey all limits.
-pub(super) fn quotas(task: &Task, spread: &Spread, held: Vec<usize>) -> Vec<usize> {
+/// Returns the quota of each node, given its current replica count.
+///
+/// The quotas sum to `replicas` per partition, and an exact assignment that respects the zones
+/// exists: giving every node `quota / partitions` of each partition is a fractional solution, and a
+/// flow problem with integer bounds and a fractional solution also has an integer one. The same
+/// argument shows that the quotas exist, because the shares satisfy all limits.
+pub(super) fn quotas(
+    task: &PlacementProblem,
+    spread: &ZoneLimits,
+    replicas_held: Vec<usize>,
+) -> Vec<usize> {
     let shares = shares(task, spread);
-    let mut quotas: Vec<usize> = shares.iter().map(Share::rounded_down).collect();
+    let mut quotas: Vec<usize> = shares.iter().map(FractionalShare::rounded_down).collect();
     let mut in_zone = vec![0; spread.zones()];
     for node in task.nodes() {
         in_zone[spread.zone(node)] += quotas[node];
     }
-    let mut uneven: Vec<usize> = task.nodes().filter(|node| !shares[*node].is_whole()).collect();
+    let mut uneven: Vec<usize> = task.nodes().filter(|node| !shares[*node].is_integer()).collect();
     uneven.sort_by(|&a, &b| {
-        let would_move = |node: usize| held[node] <= quotas[node];
+        let would_move = |node: usize| replicas_held[node] <= quotas[node];
         let load = |node: usize| 2 * quotas[node] as u64 + 1;
         // No overflow: a load is at most 2^17 + 1 and a weight below 2^32.
         let for_weight = (load(a) * task.weight(b)).cmp(&(load(b) * task.weight(a)));
         would_move(a).cmp(&would_move(b)).then(for_weight).then(a.cmp(&b))
     });
-    // Zones below their least come first. Both passes take the first in the row that fits, which is
-    // the best choice because the limits nest (nodes within zones): Federgruen and Groenevelt, "The
-    // greedy procedure for resource allocation problems", 1986.
+    // Serve zones below their minimum first. Both passes greedily take the first node that fits,
+    // which is optimal because the limits are nested (nodes within zones): Federgruen and
+    // Groenevelt, "The greedy procedure for resource allocation problems", 1986.
     let mut left = task.count() * task.replicas - quotas.iter().sum::<usize>();
-    for limit in [Spread::least, Spread::most] {
+    for limit in [ZoneLimits::min_owners, ZoneLimits::max_owners] {
         uneven.retain(|&node| {
             let zone = spread.zone(node);
             let fits = left > 0 && in_zone[zone] < limit(spread, zone) * task.count();
@@ -50,60 +54,60 @@ pub(super) fn quotas(task: &Task, spread: &Spread, held: Vec<usize>) -> Vec<usiz
             !fits
         });
     }
-    assert_eq!(left, 0, "the shares add up and obey the limits, so rounding can");
+    assert_eq!(left, 0, "shares within the limits can always be rounded");
     quotas
 }
 
-/// What a node shall hold before rounding: `amount / parts`.
+/// A node's replica count before rounding: `amount / parts`.
 #[derive(Clone, Copy)]
-struct Share {
+struct FractionalShare {
     amount: u128,
     parts: u128,
 }
 
-impl Share {
+impl FractionalShare {
     fn rounded_down(&self) -> usize {
-        usize::try_from(self.amount / self.parts).expect("no more than there are partitions")
+        usize::try_from(self.amount / self.parts).expect("a share is at most the partition count")
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_integer(&self) -> bool {
         self.amount.is_multiple_of(self.parts)
     }
 }
 
-/// The shares: first as if zones had no limits. As long as that gives some zones too much and some
-/// too little, the ones on the side that is farther off are set to their limit and the others share
-/// the rest (Bitran and Hax, "Disaggregation and resource allocation using convex knapsack problems
+/// Computes the shares, initially ignoring zone limits. While zones violate their limits, the zones
+/// on the side with the larger total violation are fixed at their limit and the others share the
+/// rest (Bitran and Hax, "Disaggregation and resource allocation using convex knapsack problems
 /// with bounded variables", 1981).
-fn shares(task: &Task, spread: &Spread) -> Vec<Share> {
-    let mut shares = vec![Share { amount: 0, parts: 1 }; task.nodes().len()];
+fn shares(task: &PlacementProblem, spread: &ZoneLimits) -> Vec<FractionalShare> {
+    let mut shares = vec![FractionalShare { amount: 0, parts: 1 }; task.nodes().len()];
     let mut open: Vec<usize> = (0..spread.zones()).collect();
     let mut left = task.count() * task.replicas;
     loop {
-        let level = Level::new(task, open.iter().flat_map(|zone| spread.nodes(*zone)), left);
-        // In units of a replica over the level's weights.
+        let level = FillLevel::new(task, open.iter().flat_map(|zone| spread.nodes(*zone)), left);
+        // Amounts are in units of `1 / level.weights` replicas.
         let limit = |limit: usize| (limit * task.count()) as u128 * level.weights;
         let total = |zone: usize| -> u128 {
             spread.nodes(zone).iter().map(|node| level.part(task, *node)).sum()
         };
-        let above = |zone: usize| total(zone).saturating_sub(limit(spread.most(zone)));
-        let below = |zone: usize| limit(spread.least(zone)).saturating_sub(total(zone));
-        let too_much: u128 = open.iter().map(|zone| above(*zone)).sum();
-        let too_little: u128 = open.iter().map(|zone| below(*zone)).sum();
-        if too_much == 0 && too_little == 0 {
+        let above = |zone: usize| total(zone).saturating_sub(limit(spread.max_owners(zone)));
+        let below = |zone: usize| limit(spread.min_owners(zone)).saturating_sub(total(zone));
+        let surplus: u128 = open.iter().map(|zone| above(*zone)).sum();
+        let deficit: u128 = open.iter().map(|zone| below(*zone)).sum();
+        if surplus == 0 && deficit == 0 {
             for node in open.iter().flat_map(|zone| spread.nodes(*zone)) {
                 shares[*node] = level.share(task, *node);
             }
             return shares;
         }
         let (closed, still_open): (Vec<usize>, Vec<usize>) = open.iter().partition(|zone| {
-            if too_much >= too_little { above(**zone) > 0 } else { below(**zone) > 0 }
+            if surplus >= deficit { above(**zone) > 0 } else { below(**zone) > 0 }
         });
         for zone in closed {
-            let of_each =
-                if too_much >= too_little { spread.most(zone) } else { spread.least(zone) };
-            let amount = of_each * task.count();
-            let level = Level::new(task, spread.nodes(zone).iter(), amount);
+            let per_partition =
+                if surplus >= deficit { spread.max_owners(zone) } else { spread.min_owners(zone) };
+            let amount = per_partition * task.count();
+            let level = FillLevel::new(task, spread.nodes(zone).iter(), amount);
             for node in spread.nodes(zone) {
                 shares[*node] = level.share(task, *node);
             }
@@ -113,20 +117,24 @@ fn shares(task: &Task, spread: &Spread) -> Vec<Share> {
     }
 }
 
-/// So much per weight: `amount / weights`, and no node more than there are partitions.
-struct Level {
+/// The replicas per unit of weight, `amount / weights`. A node is capped at the partition count.
+struct FillLevel {
     amount: u128,
     weights: u128,
 }
 
-impl Level {
-    /// The level at which these nodes hold `amount` together.
-    fn new<'a>(task: &Task, nodes: impl Iterator<Item = &'a usize>, amount: usize) -> Level {
+impl FillLevel {
+    /// Computes the level at which these nodes hold `amount` replicas in total.
+    fn new<'a>(
+        task: &PlacementProblem,
+        nodes: impl Iterator<Item = &'a usize>,
+        amount: usize,
+    ) -> FillLevel {
         let mut weights: Vec<u128> = nodes.map(|node| u128::from(task.weight(*node))).collect();
         weights.sort_unstable();
         let mut level =
-            Level { amount: amount as u128, weights: weights.iter().sum::<u128>().max(1) };
-        // The heaviest reach their limit first; what they cannot hold raises the level of the rest.
+            FillLevel { amount: amount as u128, weights: weights.iter().sum::<u128>().max(1) };
+        // The heaviest nodes reach the cap first, and their excess raises the level of the others.
         while let Some(heaviest) = weights.pop()
             && level.amount * heaviest > task.count() as u128 * level.weights
         {
@@ -136,13 +144,13 @@ impl Level {
         level
     }
 
-    /// What a node holds at this level, times `weights`.
-    fn part(&self, task: &Task, node: usize) -> u128 {
+    /// Returns the node's share at this level, multiplied by `weights`.
+    fn part(&self, task: &PlacementProblem, node: usize) -> u128 {
         let proportional = self.amount * u128::from(task.weight(node));
         proportional.min(task.count() as u128 * self.weights)
     }
 
-    fn share(&self, task: &Task, node: usize) -> Share {
-        Share { amount: self.part(task, node), parts: self.weights }
+    fn share(&self, task: &PlacementProblem, node: usize) -> FractionalShare {
+        FractionalShare { amount: self.part(task, node), parts: self.weights }
     }
 }

@@ -1,9 +1,9 @@
-//! How the owners of one partition are spread over zones.
+//! Limits on the number of owners of one partition per zone.
 //!
-//! The rule is: as evenly as the zones' sizes allow. With at least as many zones as replicas every
-//! zone holds one owner at most. With fewer, imagine water poured into the zones until `replicas`
-//! owners are in: zones smaller than the water level hold all their nodes, the others hold `level`
-//! or one less.
+//! Owners are spread as evenly as the zone sizes allow. With at least as many zones as replicas,
+//! each zone holds at most one owner. With fewer zones, the limits are found by water-filling:
+//! zones smaller than `level` use all their nodes, and the others hold `level` or `level - 1`
+//! owners.
 //!
 //! ```text
 //!   replicas 3, zones of 4 and 3 nodes: level 2     1 or 2 owners in each
@@ -11,27 +11,26 @@
 //!   replicas 3, zones of 2, 2 and 1:    level 1     1 owner in each
 //! ```
 //!
-//! So every zone has a `least` and a `most`, one apart or equal, and a partition has as many
-//! `optional` owners beyond the least ones as `replicas` leaves.
+//! Each zone therefore has a minimum and a maximum that differ by at most one. The owners that
+//! remain after all minimums are met are called `optional`.
 
-/// How many owners of one partition each zone may hold.
-pub(super) struct Spread {
-    /// Zone of each node.
+/// The minimum and maximum number of owners of one partition in each zone.
+pub(super) struct ZoneLimits {
+    /// The zone of each node.
     zone_of: Vec<usize>,
-    /// Nodes of each zone.
+    /// The nodes of each zone.
     nodes: Vec<Vec<usize>>,
-    /// Owners a partition has in each zone at the least.
-    least: Vec<usize>,
-    /// And at the most.
-    most: Vec<usize>,
-    /// Owners a partition has beyond the least ones.
+    /// The minimum number of owners per zone.
+    min_owners: Vec<usize>,
+    /// The maximum number of owners per zone.
+    max_owners: Vec<usize>,
+    /// The number of owners of a partition beyond the sum of the minimums.
     optional: usize,
 }
 
-impl Spread {
-    /// Spreads `replicas` owners over the zones that the nodes name. There are at least as many
-    /// nodes as replicas.
-    pub fn new(zone_names: &[&str], replicas: usize) -> Spread {
+impl ZoneLimits {
+    /// Computes the limits from the zone name of each node. Requires at least `replicas` nodes.
+    pub fn new(zone_names: &[&str], replicas: usize) -> ZoneLimits {
         let mut names = zone_names.to_vec();
         names.sort_unstable();
         names.dedup();
@@ -45,53 +44,56 @@ impl Spread {
         let level = (1..=replicas)
             .find(|level| below(*level).sum::<usize>() >= replicas)
             .expect("at least as many nodes as replicas");
-        let least: Vec<usize> = below(level - 1).collect();
-        let optional = replicas - least.iter().sum::<usize>();
-        let most = below(level).collect();
-        Spread { zone_of, nodes, least, most, optional }
+        let min_owners: Vec<usize> = below(level - 1).collect();
+        let optional = replicas - min_owners.iter().sum::<usize>();
+        let max_owners = below(level).collect();
+        ZoneLimits { zone_of, nodes, min_owners, max_owners, optional }
     }
 
-    /// How many zones there are.
+    /// Returns the number of zones.
     pub fn zones(&self) -> usize {
-        self.least.len()
+        self.min_owners.len()
     }
 
-    /// The zone of a node.
+    /// Returns the zone of a node.
     pub fn zone(&self, node: usize) -> usize {
         self.zone_of[node]
     }
 
-    /// The nodes of a zone.
+    /// Returns the nodes of a zone.
     pub fn nodes(&self, zone: usize) -> &[usize] {
         &self.nodes[zone]
     }
 
-    /// Owners a partition has in this zone at the least.
-    pub fn least(&self, zone: usize) -> usize {
-        self.least[zone]
+    /// Returns the minimum number of owners of a partition in this zone.
+    pub fn min_owners(&self, zone: usize) -> usize {
+        self.min_owners[zone]
     }
 
-    /// Owners a partition has in this zone at the most.
-    pub fn most(&self, zone: usize) -> usize {
-        self.most[zone]
+    /// Returns the maximum number of owners of a partition in this zone.
+    pub fn max_owners(&self, zone: usize) -> usize {
+        self.max_owners[zone]
     }
 
-    /// Tells of each zone whether a partition with these owners may take one more from it, with a
-    /// place left for every zone that is still below its least.
-    pub fn room(&self, owners: impl Iterator<Item = usize> + Clone) -> impl Fn(usize) -> bool {
+    /// Returns a predicate that is true for each zone from which these owners may gain one more,
+    /// while leaving enough slots for the zones that are still below their minimum.
+    pub fn capacity_check(
+        &self,
+        owners: impl Iterator<Item = usize> + Clone,
+    ) -> impl Fn(usize) -> bool {
         move |zone| {
             let count = self.count(owners.clone(), zone);
             let optional_left = || self.optional_used(owners.clone()) < self.optional;
-            count < self.least[zone] || (count < self.most[zone] && optional_left())
+            count < self.min_owners[zone] || (count < self.max_owners[zone] && optional_left())
         }
     }
 
-    /// Tells of each zone whether these owners are too many in it.
+    /// Returns a predicate that is true for each zone that contains too many of these owners.
     pub fn crowded(&self, owners: impl Iterator<Item = usize> + Clone) -> impl Fn(usize) -> bool {
         let optional_overused = self.optional_used(owners.clone()) > self.optional;
         move |zone| {
             let count = self.count(owners.clone(), zone);
-            count > self.most[zone] || (count > self.least[zone] && optional_overused)
+            count > self.max_owners[zone] || (count > self.min_owners[zone] && optional_overused)
         }
     }
 
@@ -99,15 +101,15 @@ impl Spread {
         owners.filter(|owner| self.zone_of[*owner] == zone).count()
     }
 
-    /// Counts who stands beyond the least of its zone. Owners are few: comparing each with those
-    /// before it costs less than a table of zones.
+    /// Counts the owners beyond their zone's minimum. There are few owners, so pairwise comparison
+    /// is cheaper than a table of zones.
     fn optional_used(&self, owners: impl Iterator<Item = usize> + Clone) -> usize {
-        if self.least.iter().all(|least| *least == 0) {
-            return owners.count(); // the usual case: zones enough
+        if self.min_owners.iter().all(|least| *least == 0) {
+            return owners.count(); // the common case: at least as many zones as replicas
         }
         let beyond = |(index, owner): &(usize, usize)| {
             let zone = self.zone_of[*owner];
-            self.count(owners.clone().take(*index), zone) >= self.least[zone]
+            self.count(owners.clone().take(*index), zone) >= self.min_owners[zone]
         };
         owners.clone().enumerate().filter(beyond).count()
     }

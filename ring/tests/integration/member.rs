@@ -2,10 +2,9 @@
 
 use atoll_ring::{ClusterId, NodeId};
 
-/// A node's name reads back as itself, with and without the letter, and nothing else is taken
-/// for one.
+/// A node ID parses with or without the `n` prefix, and malformed IDs are rejected.
 #[test]
-fn node_names() {
+fn node_id_round_trips_and_rejects_malformed_input() {
     for number in [0, 1, 7, u32::MAX] {
         let id = NodeId(number);
         assert_eq!(id.to_string().parse(), Ok(id));
@@ -17,9 +16,9 @@ fn node_names() {
     }
 }
 
-/// A cluster id reads back as itself: hex in JSON, 16 plain bytes in postcard.
+/// A cluster ID is hex in JSON and 16 raw bytes in postcard.
 #[test]
-fn cluster_ids() {
+fn cluster_id_round_trips_and_rejects_malformed_input() {
     let id = ClusterId(*b"\x00\x01coral\xff12345678");
     let text = "0001636f72616cff3132333435363738";
     assert_eq!(id.to_string(), text);

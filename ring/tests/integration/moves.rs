@@ -1,24 +1,23 @@
-//! Design, section 6: a partition moves `old` → `joint` → `new`, and no acknowledged write is missed
-//! by a later read, whoever knows how much. Tried exhaustively for up to four owners: every row of
-//! owners that a move can lead to, every n, r and w with r + w > n, coordinators at every view there
-//! has been, every order of the steps.
+//! Model check of partition moves (`old` → `joint` → `new`): a read never misses a previously
+//! acknowledged write, however stale the nodes' views are. The search is exhaustive for up to four
+//! owners: every target owner list, every n, r and w with r + w > n, coordinators at every past
+//! view, and every order of steps. See docs/internals/membership.md.
 //!
-//! The views and the counting of answers are the real ones ([`View::apply`], [`Tally`], [`copies`]);
-//! the model adds what nodes do. And it can fail: without any one of the rules it finds a read that
-//! misses a write.
+//! Views and quorum counting use the real code ([`View::apply`], [`QuorumTally`], [`copies`]); the
+//! model adds the nodes' behavior. Disabling any one protocol rule makes it find a missed write.
 //!
 //! [`View::apply`]: atoll_ring::View::apply
-//! [`Tally`]: atoll_ring::Tally
+//! [`QuorumTally`]: atoll_ring::QuorumTally
 //! [`copies`]: atoll_ring::copies
 
 mod path;
 mod world;
 
-use path::{Count, Path};
-use world::{AfterDeath, Barrier, Quorums, RIGHT, Rules, Step, World};
+use path::{JointCounting, ViewHistory};
+use world::{AfterDeath, Barrier, CORRECT_RULES, MoveModel, MoveModelStep, MoveRules, Quorums};
 
-/// All rows that owners can move to: each seat keeps its owner, or goes to another owner, or to a
-/// node that is none. Nodes that are none are all alike, so they come in order.
+/// Returns all possible target owner lists. Each slot keeps its owner or goes to another owner or a
+/// non-owner. Non-owners are interchangeable, so they are used in order.
 fn rows(old: &[usize], others: &[usize]) -> Vec<Vec<usize>> {
     let mut rows = vec![vec![]];
     for _ in old {
@@ -33,7 +32,7 @@ fn rows(old: &[usize], others: &[usize]) -> Vec<Vec<usize>> {
     rows
 }
 
-/// All rows after which nothing is as before but one seat, or two that changed places.
+/// Returns the target lists that change one slot or swap two owners.
 fn small_steps(old: &[usize], others: &[usize]) -> Vec<Vec<usize>> {
     let changed = |row: &Vec<usize>| old.iter().zip(row).filter(|(a, b)| a != b).count();
     let mut rows = rows(old, others);
@@ -47,37 +46,43 @@ fn fresh(replicas: usize) -> Vec<usize> {
     (replicas..2 * replicas).collect()
 }
 
-/// One move, to anywhere.
-fn single_moves(replicas: usize) -> Vec<Path> {
-    let start = Path::new(replicas);
+/// Returns all histories with a single move.
+fn single_moves(replicas: usize) -> Vec<ViewHistory> {
+    let start = ViewHistory::new(replicas);
     let rows = rows(&start.row(), &fresh(replicas));
     rows.iter().map(|row| start.clone().begin(row).finish()).collect()
 }
 
-/// A move, then another one. The second may lead back to nodes that the first one left.
-fn double_moves(replicas: usize, rows: fn(&[usize], &[usize]) -> Vec<Vec<usize>>) -> Vec<Path> {
+/// Returns histories with two consecutive moves. The second may return to former owners.
+fn double_moves(
+    replicas: usize,
+    rows: fn(&[usize], &[usize]) -> Vec<Vec<usize>>,
+) -> Vec<ViewHistory> {
     after_each(replicas, rows, |path, row| path.begin(row).finish())
 }
 
-/// A move that is cancelled, then another one, which may be the same.
-fn cancelled_moves(replicas: usize, rows: fn(&[usize], &[usize]) -> Vec<Vec<usize>>) -> Vec<Path> {
+/// Returns histories with a cancelled move followed by another move, possibly the same one.
+fn cancelled_moves(
+    replicas: usize,
+    rows: fn(&[usize], &[usize]) -> Vec<Vec<usize>>,
+) -> Vec<ViewHistory> {
     after_each(replicas, rows, |path, row| path.begin(row).cancel())
 }
 
 fn after_each(
     replicas: usize,
     rows: fn(&[usize], &[usize]) -> Vec<Vec<usize>>,
-    first: impl Fn(Path, &[usize]) -> Path,
-) -> Vec<Path> {
-    let start = Path::new(replicas);
+    first: impl Fn(ViewHistory, &[usize]) -> ViewHistory,
+) -> Vec<ViewHistory> {
+    let start = ViewHistory::new(replicas);
     let mut paths = Vec::new();
     for row in rows(&start.row(), &fresh(replicas)) {
         let middle = first(start.clone(), &row);
         let now = middle.row();
-        // Nodes that were here already, and new ones, are not alike: each kind may come first.
-        let was_here = |node: &usize| *node < replicas || row.contains(node);
+        // Former owners and new nodes are not interchangeable, so try both kinds first.
+        let is_former_owner = |node: &usize| *node < replicas || row.contains(node);
         let (known, new): (Vec<usize>, Vec<usize>) =
-            (0..2 * replicas).filter(|node| !now.contains(node)).partition(was_here);
+            (0..2 * replicas).filter(|node| !now.contains(node)).partition(is_former_owner);
         let mut targets = rows(&now, &[&known[..], &new].concat());
         targets.extend(rows(&now, &[&new[..], &known].concat()));
         targets.sort();
@@ -87,10 +92,13 @@ fn after_each(
     paths
 }
 
-/// A move during which one who leaves dies.
-fn dying_leavers(replicas: usize, rows: fn(&[usize], &[usize]) -> Vec<Vec<usize>>) -> Vec<Path> {
+/// Returns histories in which a leaving owner dies during the move.
+fn leaving_owner_deaths(
+    replicas: usize,
+    rows: fn(&[usize], &[usize]) -> Vec<Vec<usize>>,
+) -> Vec<ViewHistory> {
     let mut paths = Vec::new();
-    let start = Path::new(replicas);
+    let start = ViewHistory::new(replicas);
     for row in rows(&start.row(), &fresh(replicas)) {
         for leaver in start.row().into_iter().filter(|node| !row.contains(node)) {
             paths.push(start.clone().begin(&row).death(leaver, None).finish());
@@ -100,19 +108,22 @@ fn dying_leavers(replicas: usize, rows: fn(&[usize], &[usize]) -> Vec<Vec<usize>
     paths
 }
 
-/// A move during which one who stays dies, and what it owned moves on behind.
-fn dying_stayers(replicas: usize, rows: fn(&[usize], &[usize]) -> Vec<Vec<usize>>) -> Vec<Path> {
+/// Returns histories in which a remaining owner dies during the move and is replaced afterwards.
+fn remaining_owner_deaths(
+    replicas: usize,
+    rows: fn(&[usize], &[usize]) -> Vec<Vec<usize>>,
+) -> Vec<ViewHistory> {
     let mut paths = Vec::new();
-    let start = Path::new(replicas);
+    let start = ViewHistory::new(replicas);
     for row in rows(&start.row(), &fresh(replicas)) {
-        for seat in (0..replicas).filter(|seat| row[*seat] == *seat) {
-            // Who left a moment before may be the heir.
-            let was_here = (0..replicas).filter(|node| !row.contains(node));
+        for slot in (0..replicas).filter(|slot| row[*slot] == *slot) {
+            // The successor may be an owner that has just left.
+            let former_owners = (0..replicas).filter(|node| !row.contains(node));
             let new = (replicas..2 * replicas).find(|node| !row.contains(node));
-            for heir in was_here.chain(new) {
+            for successor in former_owners.chain(new) {
                 let mut target = row.clone();
-                target[seat] = heir;
-                let path = start.clone().begin(&row).death(seat, Some(&target));
+                target[slot] = successor;
+                let path = start.clone().begin(&row).death(slot, Some(&target));
                 paths.push(path.finish().begin_waiting().finish());
             }
         }
@@ -120,26 +131,26 @@ fn dying_stayers(replicas: usize, rows: fn(&[usize], &[usize]) -> Vec<Vec<usize>
     paths
 }
 
-/// An owner dies, and another node takes its seat.
-fn replaced_dead(replicas: usize) -> Vec<Path> {
+/// Returns histories in which an owner dies and another node takes its slot.
+fn replaced_dead(replicas: usize) -> Vec<ViewHistory> {
     (0..replicas)
-        .map(|seat| {
-            let start = Path::new(replicas);
+        .map(|slot| {
+            let start = ViewHistory::new(replicas);
             let mut row = start.row();
-            row[seat] = replicas;
-            start.death(seat, Some(&row)).begin_waiting().finish()
+            row[slot] = replicas;
+            start.death(slot, Some(&row)).begin_waiting().finish()
         })
         .collect()
 }
 
-/// One owner more, and then one less again, not always the one that came.
-fn more_and_fewer(replicas: usize) -> Vec<Path> {
-    let start = Path::new(replicas);
+/// Returns histories that add one owner and then remove any one owner.
+fn grow_then_shrink(replicas: usize) -> Vec<ViewHistory> {
+    let start = ViewHistory::new(replicas);
     let more: Vec<usize> = (0..=replicas).collect();
     let middle = start.begin(&more).finish();
     let mut paths = Vec::new();
-    for gone in 0..=replicas {
-        let left: Vec<usize> = more.iter().copied().filter(|node| *node != gone).collect();
+    for removed in 0..=replicas {
+        let left: Vec<usize> = more.iter().copied().filter(|node| *node != removed).collect();
         let mut all = rows(&left, &[]);
         all.push(left);
         paths.extend(all.iter().map(|row| middle.clone().begin(row).finish()));
@@ -147,24 +158,24 @@ fn more_and_fewer(replicas: usize) -> Vec<Path> {
     paths
 }
 
-/// Fewer owners, and then as many as before: those that went, or others, in any order. Buckets go on having as many copies
-/// as there were owners.
-fn fewer_and_more(replicas: usize, least: usize) -> Vec<Path> {
-    let start = Path::grown(least, replicas);
+/// Returns histories that reduce the owner count and then restore it, with former or new owners in
+/// any order. Buckets keep the original replication factor.
+fn shrink_then_grow(replicas: usize, least: usize) -> Vec<ViewHistory> {
+    let start = ViewHistory::grown(least, replicas);
     let mut paths = Vec::new();
-    for left in rows_of(least, &start.row()) {
+    for left in permutations(least, &start.row()) {
         let middle = start.clone().begin(&left).finish();
-        let came = (0..replicas).filter(|node| !left.contains(node));
-        let others: Vec<usize> = came.chain([replicas]).collect();
-        for more in rows_of(replicas - least, &others) {
+        let removed = (0..replicas).filter(|node| !left.contains(node));
+        let others: Vec<usize> = removed.chain([replicas]).collect();
+        for more in permutations(replicas - least, &others) {
             paths.push(middle.clone().begin(&[&left[..], &more].concat()).finish());
         }
     }
     paths
 }
 
-/// All rows of so many of these nodes.
-fn rows_of(length: usize, nodes: &[usize]) -> Vec<Vec<usize>> {
+/// Returns all ordered selections of `length` of these nodes.
+fn permutations(length: usize, nodes: &[usize]) -> Vec<Vec<usize>> {
     let longer = |row: Vec<usize>| {
         let others: Vec<&usize> = nodes.iter().filter(|node| !row.contains(node)).collect();
         others.into_iter().map(move |node| [&row[..], &[*node]].concat()).collect::<Vec<_>>()
@@ -172,8 +183,8 @@ fn rows_of(length: usize, nodes: &[usize]) -> Vec<Vec<usize>> {
     (0..length).fold(vec![vec![]], |rows, _| rows.into_iter().flat_map(longer).collect())
 }
 
-/// Nothing goes wrong on any of these paths.
-fn check(what: &str, replicas: usize, paths: &[Path], all_quorums: bool) {
+/// Asserts that no read misses a write in any of these histories.
+fn check(label: &str, replicas: usize, paths: &[ViewHistory], all_quorums: bool) {
     let (mut states, mut settings) = (0, 0);
     for path in paths {
         let quorums: Vec<Quorums> = if all_quorums {
@@ -182,40 +193,41 @@ fn check(what: &str, replicas: usize, paths: &[Path], all_quorums: bool) {
             Quorums::tight(replicas as u8).collect()
         };
         for quorums in quorums {
-            match World::explore(path, RIGHT, quorums) {
+            match MoveModel::explore(path, CORRECT_RULES, quorums) {
                 Ok(count) => states += count,
-                Err(steps) => panic!("{what}, {quorums:?}\n{path}\n{steps:#?}"),
+                Err(steps) => panic!("{label}, {quorums:?}\n{path}\n{steps:#?}"),
             }
             settings += 1;
         }
     }
     println!(
-        "{what}, {replicas} owners: {} paths, {settings} settings, {states} states",
+        "{label}, {replicas} owners: {} paths, {settings} settings, {states} states",
         paths.len()
     );
     assert!(!paths.is_empty());
 }
 
-/// These rules let a read miss a write on one of the paths.
-fn check_broken(rules: Rules, paths: &[Path]) -> Vec<Step> {
+/// Asserts that under these rules a read misses a write in at least one history.
+fn check_broken(rules: MoveRules, paths: &[ViewHistory]) -> Vec<MoveModelStep> {
     let (mut broken, mut settings, mut first) = (0, 0, None);
     for path in paths {
         let replicas = (path.nodes() / 2) as u8;
         for quorums in Quorums::tight(replicas) {
             settings += 1;
-            if let Err(steps) = World::explore(path, rules, quorums) {
+            if let Err(steps) = MoveModel::explore(path, rules, quorums) {
                 broken += 1;
                 first.get_or_insert((steps, quorums, path));
             }
         }
     }
-    let (steps, quorums, path) = first.unwrap_or_else(|| panic!("{rules:?} are as good"));
+    let (steps, quorums, path) =
+        first.unwrap_or_else(|| panic!("no violation found with {rules:?}"));
     println!("{broken} of {settings} settings: {path}, {quorums:?}: {steps:?}");
     steps
 }
 
 #[test]
-fn one_move() {
+fn single_move_never_hides_an_acked_write() {
     for replicas in 1..=3 {
         check("one move", replicas, &single_moves(replicas), true);
     }
@@ -223,7 +235,7 @@ fn one_move() {
 }
 
 #[test]
-fn two_moves_back_to_back() {
+fn consecutive_moves_never_hide_an_acked_write() {
     check("two moves", 1, &double_moves(1, rows), true);
     check("two moves", 2, &double_moves(2, rows), true);
     check("two moves", 3, &double_moves(3, small_steps), true);
@@ -231,113 +243,120 @@ fn two_moves_back_to_back() {
 }
 
 #[test]
-fn a_cancel_and_another_move() {
+fn move_after_cancel_never_hides_an_acked_write() {
     check("a cancelled move", 1, &cancelled_moves(1, rows), true);
     check("a cancelled move", 2, &cancelled_moves(2, rows), true);
     check("a cancelled move", 3, &cancelled_moves(3, small_steps), true);
     check("a cancelled move", 4, &cancelled_moves(4, small_steps), false);
 }
 
-/// One owner more does no harm to buckets that have fewer copies.
+/// Adding an owner does not affect buckets with a smaller replication factor.
 #[test]
-fn a_change_of_replicas() {
+fn adding_then_removing_a_replica_never_hides_an_acked_write() {
     for replicas in 1..=3 {
-        check("one more and one less", replicas, &more_and_fewer(replicas), true);
+        check("one more and one less", replicas, &grow_then_shrink(replicas), true);
     }
 }
 
-/// A bucket with more copies than a partition has owners keeps what it was promised when the owners are as many again.
+/// A bucket whose N temporarily exceeds the owner count keeps its guarantee once the count is
+/// restored.
 #[test]
-fn fewer_replicas_and_as_many_again() {
-    check("one less and one more", 2, &fewer_and_more(2, 1), true);
-    check("one less and one more", 3, &fewer_and_more(3, 2), true);
-    check("two less and two more", 3, &fewer_and_more(3, 1), true);
-    check("one less and one more", 4, &fewer_and_more(4, 3), false);
+fn removing_then_adding_replicas_never_hides_an_acked_write() {
+    check("one less and one more", 2, &shrink_then_grow(2, 1), true);
+    check("one less and one more", 3, &shrink_then_grow(3, 2), true);
+    check("two less and two more", 3, &shrink_then_grow(3, 1), true);
+    check("one less and one more", 4, &shrink_then_grow(4, 3), false);
 }
 
-/// A disk that is gone takes with it what it alone had. What others have stays visible, and reaches
-/// the new owners.
+/// A write stored only on the lost disk is lost. A write with other copies stays visible and
+/// reaches the new owners.
 #[test]
-fn owners_that_die() {
+fn owner_death_never_hides_a_surviving_write() {
     for replicas in 2..=3 {
-        check("a dying leaver", replicas, &dying_leavers(replicas, rows), false);
+        check("death of a leaving owner", replicas, &leaving_owner_deaths(replicas, rows), false);
         check("a dead owner", replicas, &replaced_dead(replicas), false);
     }
-    check("a dying leaver", 4, &dying_leavers(4, small_steps), false);
+    check("death of a leaving owner", 4, &leaving_owner_deaths(4, small_steps), false);
     check("a dead owner", 4, &replaced_dead(4), false);
-    check("a dying stayer", 2, &dying_stayers(2, rows), false);
-    check("a dying stayer", 3, &dying_stayers(3, small_steps), false);
+    check("death of a remaining owner", 2, &remaining_owner_deaths(2, rows), false);
+    check("death of a remaining owner", 3, &remaining_owner_deaths(3, small_steps), false);
 }
 
-/// The larger half: some minutes in release mode.
+/// Checks the larger state spaces. Takes several minutes in release mode.
 #[test]
 #[ignore = "minutes: cargo test --release -p atoll-ring moves:: -- --ignored --nocapture"]
-fn at_length() {
+fn large_state_spaces_never_hide_an_acked_write() {
     check("one move", 4, &single_moves(4), true);
     check("two moves", 3, &double_moves(3, rows), false);
     check("a cancelled move", 3, &cancelled_moves(3, rows), false);
-    check("a dying stayer", 3, &dying_stayers(3, rows), false);
+    check("death of a remaining owner", 3, &remaining_owner_deaths(3, rows), false);
 }
 
-/// Without the fence a coordinator that slept through the move writes to owners that are gone.
+/// Without the fence, a coordinator that missed the move writes to former owners.
 #[test]
-fn the_fence_is_needed() {
-    check_broken(Rules { fence: false, ..RIGHT }, &single_moves(2));
+fn write_is_missed_without_the_epoch_fence() {
+    check_broken(MoveRules { fence: false, ..CORRECT_RULES }, &single_moves(2));
 }
 
-/// A majority of the old owners may know of the move while the one that leaves does not: it goes on
-/// taking writes after it was copied from.
+/// If only a majority of the old owners knows of the move, the leaving owner may keep accepting
+/// writes after its data was copied.
 #[test]
-fn the_leaver_must_know() {
-    check_broken(Rules { barrier: Barrier::Majority, ..RIGHT }, &single_moves(3));
-    check_broken(Rules { barrier: Barrier::Nobody, ..RIGHT }, &single_moves(1));
+fn write_is_missed_if_leaving_owner_is_unaware_of_the_move() {
+    check_broken(MoveRules { barrier: Barrier::Majority, ..CORRECT_RULES }, &single_moves(3));
+    check_broken(MoveRules { barrier: Barrier::Disabled, ..CORRECT_RULES }, &single_moves(1));
 }
 
-/// Reads that ask the old owners only, while the partition is joint, miss what the new ones have
-/// taken alone since.
+/// A joint read of only the old owners misses writes that only the new owners have accepted.
 #[test]
 fn joint_reads_need_both_sets() {
-    check_broken(Rules { reads: Count::OldOnly, ..RIGHT }, &single_moves(2));
+    check_broken(MoveRules { reads: JointCounting::OldOnly, ..CORRECT_RULES }, &single_moves(2));
 }
 
-/// Design, section 5: "counting a joining replica as an ordinary ack loses acked writes".
+/// Counting a joining replica as an ordinary ack loses acknowledged writes.
 #[test]
-fn who_joins_is_no_ordinary_owner() {
-    check_broken(Rules { writes: Count::Anybody, ..RIGHT }, &single_moves(2));
-    check_broken(Rules { reads: Count::Anybody, ..RIGHT }, &single_moves(2));
+fn write_is_missed_if_joining_node_counts_as_ordinary_owner() {
+    check_broken(MoveRules { writes: JointCounting::SingleSet, ..CORRECT_RULES }, &single_moves(2));
+    check_broken(MoveRules { reads: JointCounting::SingleSet, ..CORRECT_RULES }, &single_moves(2));
 }
 
-/// The copy made for a move that was cancelled lacks what was written since.
+/// A copy made for a cancelled move lacks the writes made since.
 #[test]
-fn a_copy_belongs_to_its_move() {
-    check_broken(Rules { sessions: false, ..RIGHT }, &cancelled_moves(1, rows));
+fn write_is_missed_if_copy_from_cancelled_move_is_reused() {
+    check_broken(MoveRules { sessions: false, ..CORRECT_RULES }, &cancelled_moves(1, rows));
 }
 
-/// In the place of a dead owner one other is not enough: with w = 2 of 3 the write may be at the
-/// dead one and the third.
+/// One other owner cannot substitute for a dead one: with w = 2 of 3, the write may be on the dead
+/// owner and the third.
 #[test]
-fn all_others_stand_in_for_a_dead_owner() {
-    check_broken(Rules { after_death: AfterDeath::AnyOther, ..RIGHT }, &dying_leavers(3, rows));
+fn write_is_missed_if_one_source_substitutes_for_dead_owner() {
+    check_broken(
+        MoveRules { after_death: AfterDeath::AnyOther, ..CORRECT_RULES },
+        &leaving_owner_deaths(3, rows),
+    );
 }
 
-/// A new seat is empty, and a read may count it: with w = 2 of 2 and r = 1, say, after there was one owner for a while.
+/// A new slot is empty but counts towards read quorums, for example with w = 2 of 2 and r = 1 after
+/// a period with a single owner.
 #[test]
-fn who_takes_a_new_seat_copies_too() {
-    check_broken(Rules { new_seats: false, ..RIGHT }, &fewer_and_more(2, 1));
-    check_broken(Rules { new_seats: false, ..RIGHT }, &fewer_and_more(3, 2));
+fn write_is_missed_if_new_slot_is_not_populated() {
+    check_broken(MoveRules { copy_to_new_slots: false, ..CORRECT_RULES }, &shrink_then_grow(2, 1));
+    check_broken(MoveRules { copy_to_new_slots: false, ..CORRECT_RULES }, &shrink_then_grow(3, 2));
 }
 
-/// What was acknowledged with w = 1 may lie in the seat that goes. No owner has it then until it is handed over, and the next
-/// change may come before that.
+/// A write with w = 1 may be stored only in the removed slot. No owner has it until it is handed
+/// off, and the next change may start before that.
 #[test]
-fn what_lies_in_a_seat_that_goes_is_copied() {
-    check_broken(Rules { old_seats: false, ..RIGHT }, &fewer_and_more(2, 1));
-    check_broken(Rules { old_seats: false, ..RIGHT }, &fewer_and_more(3, 2));
+fn write_is_missed_if_removed_slot_is_not_copied() {
+    check_broken(MoveRules { copy_removed_slots: false, ..CORRECT_RULES }, &shrink_then_grow(2, 1));
+    check_broken(MoveRules { copy_removed_slots: false, ..CORRECT_RULES }, &shrink_then_grow(3, 2));
 }
 
-/// Somebody who was declared dead and lives on, out of reach of everybody but an old coordinator,
-/// still answers it. So an operator declares dead only what is: the other nodes cannot know.
+/// A node that is declared dead but still reachable by a stale coordinator keeps answering it. The
+/// other nodes cannot detect this, so operators must declare a node dead only if it is down.
 #[test]
-fn the_dead_must_be_dead() {
-    check_broken(Rules { dead_are_dead: false, ..RIGHT }, &dying_leavers(2, rows));
+fn write_is_missed_if_node_declared_dead_keeps_serving() {
+    check_broken(
+        MoveRules { dead_nodes_stay_down: false, ..CORRECT_RULES },
+        &leaving_owner_deaths(2, rows),
+    );
 }

@@ -1,8 +1,7 @@
-//! What an operator can rely on when the planner has spoken.
+//! Tests of the placement planner.
 //!
-//! Every shape of zones that 3 to 10 nodes can form is planned, and the plan compared with what is
-//! best possible. The best is computed a second time in `ideal`, from the rules alone and by other
-//! means. `scale` asks the same of 100 and of 1000 nodes.
+//! Every zone layout of 3 to 10 nodes is planned and compared with the optimum, which `ideal`
+//! computes independently. `scale` checks the same properties for 100 and 1000 nodes.
 
 pub mod ideal;
 mod scale;
@@ -12,15 +11,17 @@ use std::collections::BTreeMap;
 use atoll_ring::{Member, NodeId, Partitions, Placement, PlacementError, PlacementWarning};
 use proptest::prelude::*;
 
-use ideal::{Ideal, Table, check_change, check_valid, count, held, member, moved, plan};
+use ideal::{
+    OwnerTable, ReferencePlacement, check_change, check_valid, count, held, member, moved, plan,
+};
 
-/// Nodes of equal weight, `sizes[z]` of them in zone z.
+/// Returns nodes of equal weight, with `sizes[z]` of them in zone z.
 fn cluster(sizes: &[usize]) -> Vec<Member> {
     let zones = sizes.iter().enumerate().flat_map(|(zone, size)| vec![zone; *size]);
     zones.zip(1..).map(|(zone, id)| member(id, zone, 1)).collect()
 }
 
-/// All ways to cut `nodes` into zones, largest first: 4, 3+1, 2+2, 2+1+1, 1+1+1+1.
+/// Returns all ways to split `nodes` into zones, largest first: 4, 3+1, 2+2, 2+1+1, 1+1+1+1.
 fn shapes(nodes: usize) -> Vec<Vec<usize>> {
     fn cut(left: usize, largest: usize) -> Vec<Vec<usize>> {
         if left == 0 {
@@ -37,7 +38,7 @@ fn shapes(nodes: usize) -> Vec<Vec<usize>> {
     cut(nodes, nodes)
 }
 
-fn firsts(table: &Table, members: &[Member]) -> Vec<usize> {
+fn primary_counts(table: &OwnerTable, members: &[Member]) -> Vec<usize> {
     count(members, |id| table.iter().filter(|owners| owners[0] == id).count())
 }
 
@@ -45,8 +46,13 @@ fn range(numbers: &[usize]) -> (usize, usize) {
     (*numbers.iter().min().unwrap(), *numbers.iter().max().unwrap())
 }
 
-/// As `check_valid`, and balanced to the last replica. For equal weights.
-fn check_balanced(members: &[Member], partitions: usize, replicas: usize, table: &Table) -> Ideal {
+/// Like `check_valid`, but also requires optimal balance. Assumes equal weights.
+fn check_balanced(
+    members: &[Member],
+    partitions: usize,
+    replicas: usize,
+    table: &OwnerTable,
+) -> ReferencePlacement {
     let ideal = check_valid(members, partitions, replicas, table);
     let total = partitions * replicas;
     let best = (ideal.highest_minimum(partitions, total), ideal.lowest_maximum(partitions, total));
@@ -54,8 +60,8 @@ fn check_balanced(members: &[Member], partitions: usize, replicas: usize, table:
     ideal
 }
 
-/// Fresh placements of every shape: owners distinct and spread, nodes as even as the zones allow,
-/// and every node first owner equally often.
+/// For every zone layout, owners are distinct and spread over zones, load is optimally balanced,
+/// and every node is primary equally often.
 #[test]
 fn fresh_placements_are_as_even_as_zones_allow() {
     for nodes in 3..=10 {
@@ -64,16 +70,16 @@ fn fresh_placements_are_as_even_as_zones_allow() {
                 let members = cluster(&sizes);
                 let table = plan(&members, 64, replicas as u8, None).table;
                 check_balanced(&members, 64, replicas, &table);
-                let (least, most) = range(&firsts(&table, &members));
+                let (least, most) = range(&primary_counts(&table, &members));
                 assert!(most - least <= 1, "{sizes:?} x {replicas}: first {least} to {most} times");
             }
         }
     }
 }
 
-/// The shapes people really run, at the real number of partitions.
+/// Checks common zone layouts with the default partition count.
 #[test]
-fn fresh_placements_at_full_size() {
+fn fresh_placements_are_balanced_with_1024_partitions() {
     for (sizes, expected) in [
         (vec![3], (1024, 1024)),
         (vec![4], (768, 768)),
@@ -88,15 +94,15 @@ fn fresh_placements_at_full_size() {
         let table = plan(&members, 1024, 3, None).table;
         check_balanced(&members, 1024, 3, &table);
         assert_eq!(range(&held(&table, &members)), expected, "{sizes:?}");
-        let (least, most) = range(&firsts(&table, &members));
+        let (least, most) = range(&primary_counts(&table, &members));
         assert!(most - least <= 1, "{sizes:?}: first {least} to {most} times");
     }
 }
 
-/// A node joins each zone, or a zone of its own; a node leaves each zone; and it is balanced again
-/// by the fewest moves.
+/// After a node joins any zone or a new one, or leaves any zone, balance is restored with the
+/// fewest moves.
 #[test]
-fn joins_and_leaves_move_the_least_possible() {
+fn joins_and_leaves_use_the_fewest_moves() {
     for nodes in 3..=8 {
         for sizes in shapes(nodes) {
             for replicas in [1, 2, 3, 5].into_iter().filter(|replicas| *replicas <= nodes) {
@@ -123,8 +129,7 @@ fn joins_and_leaves_move_the_least_possible() {
     }
 }
 
-/// Without zones, a join moves exactly what the new node then holds, and a leave exactly what the
-/// old node held.
+/// Without zones, a join moves only the new node's replicas and a leave only the old node's.
 #[test]
 fn without_zones_nothing_moves_between_old_nodes() {
     for nodes in 3..=10 {
@@ -138,7 +143,7 @@ fn without_zones_nothing_moves_between_old_nodes() {
     }
 }
 
-/// Planning again with the same members moves nothing, whatever the shape.
+/// Replanning with the same members moves nothing, for any zone layout.
 #[test]
 fn no_change_moves_nothing() {
     for sizes in shapes(7) {
@@ -148,9 +153,8 @@ fn no_change_moves_nothing() {
     }
 }
 
-/// Who is first stays roughly even over joins and leaves, although places are inherited: no one is
-/// first more than 1.6 times as often as the average, as long as the zones stay about as large as
-/// each other.
+/// Although slots are inherited, no node is primary more than 1.6 times as often as average after
+/// joins and leaves, provided that the zones remain similar in size.
 #[test]
 fn first_owners_stay_roughly_even() {
     for sizes in [vec![3], vec![4], vec![6], vec![10], vec![2, 2, 2], vec![3, 3, 2, 2], vec![4, 3]]
@@ -159,32 +163,32 @@ fn first_owners_stay_roughly_even() {
         let mut table = plan(&members, 1024, 3, None).table;
         for zone in 0..sizes.len() {
             members.push(member(100 + zone as u32, zone, 1));
-            table = check_firsts(&members, &table);
+            table = check_primaries(&members, &table);
             let oldest = members.iter().position(|member| member.zone == format!("z{zone}"));
             members.remove(oldest.unwrap());
-            table = check_firsts(&members, &table);
+            table = check_primaries(&members, &table);
         }
     }
 }
 
-fn check_firsts(members: &[Member], before: &Table) -> Table {
+fn check_primaries(members: &[Member], before: &OwnerTable) -> OwnerTable {
     let table = plan(members, 1024, 3, Some(before)).table;
-    let (_, most) = range(&firsts(&table, members));
+    let (_, most) = range(&primary_counts(&table, members));
     let average = 1024 / members.len();
     assert!(most * 10 <= average * 16, "{most} of {average}");
     table
 }
 
-/// The second zone of a cluster that had one: half of every partition moves there, and the new node
-/// does not become the first owner of half of them.
+/// When a second zone joins, one of the two replicas of every partition moves there, but the new
+/// node does not become primary for half of the partitions.
 #[test]
-fn a_second_zone_takes_its_share_of_first_places() {
+fn second_zone_gets_a_fair_share_of_primaries() {
     for nodes in 3..=10 {
         let members = cluster(&[nodes]);
         let before = plan(&members, 1024, 2, None).table;
         let members = cluster(&[nodes, 1]);
         let after = plan(&members, 1024, 2, Some(&before)).table;
-        let (least, most) = range(&firsts(&after, &members));
+        let (least, most) = range(&primary_counts(&after, &members));
         let average = 1024 / (nodes + 1);
         assert!(
             least * 10 >= average * 7 && most * 10 <= average * 14,
@@ -193,9 +197,9 @@ fn a_second_zone_takes_its_share_of_first_places() {
     }
 }
 
-/// The number of replicas can grow and shrink: the table follows and hardly anything else moves.
+/// Changing the replica count causes almost no other moves.
 #[test]
-fn replicas_can_change() {
+fn replica_count_change_moves_few_other_replicas() {
     let members = cluster(&[2, 2, 2]);
     let three = plan(&members, 64, 3, None).table;
     let four = plan(&members, 64, 4, Some(&three)).table;
@@ -205,29 +209,28 @@ fn replicas_can_change() {
     assert!(moved(&three, &two) <= 2);
 }
 
-/// Members in any order, and asked twice: the same plan.
+/// The plan is deterministic and independent of the order of members.
 #[test]
 fn the_order_of_members_does_not_matter() {
     let members = cluster(&[3, 2, 2]);
     let fresh = plan(&members, 256, 3, None);
     let fewer = plan(&members[1..], 256, 3, Some(&fresh.table));
-    for turn in 0..members.len() {
-        let mut turned = members.clone();
-        turned.rotate_left(turn);
-        turned[1..].reverse();
-        assert_eq!(plan(&turned, 256, 3, None), fresh);
-        turned.retain(|member| member.id != members[0].id);
-        assert_eq!(plan(&turned, 256, 3, Some(&fresh.table)), fewer);
+    for rotation in 0..members.len() {
+        let mut rotated = members.clone();
+        rotated.rotate_left(rotation);
+        rotated[1..].reverse();
+        assert_eq!(plan(&rotated, 256, 3, None), fresh);
+        rotated.retain(|member| member.id != members[0].id);
+        assert_eq!(plan(&rotated, 256, 3, Some(&fresh.table)), fewer);
     }
 }
 
-/// Tables as they came out when this was written. A new version that plans otherwise would move
-/// data for nothing, so this may change only on purpose. Each table is hashed as the owners' ids,
-/// u32 little endian, one after the other.
+/// A planner that produces different tables would move data needlessly, so these hashes must change
+/// only on purpose. Each table is hashed as its concatenated owner IDs (u32, little endian).
 #[test]
-fn golden_tables() {
+fn tables_match_golden_hashes() {
     let check = |sizes: &[usize], partitions: u32, replicas: u8, fresh: &str, grown: &str| {
-        let hash = |table: &Table| {
+        let hash = |table: &OwnerTable| {
             let bytes = table.iter().flatten().flat_map(|owner| owner.0.to_le_bytes());
             blake3::hash(&bytes.collect::<Vec<u8>>()).to_hex()[..32].to_owned()
         };
@@ -263,14 +266,13 @@ fn golden_tables() {
     );
 }
 
-/// What the operator is told: the numbers, and what mends it.
 #[test]
-fn warnings() {
+fn warnings_state_the_numbers_and_the_remedy() {
     let check = |members: &[Member], partitions, replicas, expected: &[&str]| {
         let Placement { table, warnings, .. } = plan(members, partitions, replicas, None);
         let messages: Vec<String> = warnings.iter().map(PlacementWarning::to_string).collect();
         assert_eq!(messages, expected);
-        // Planned again, the same is said.
+        // Replanning yields the same warnings.
         assert_eq!(plan(members, partitions, replicas, Some(&table)).warnings, warnings);
     };
     check(&cluster(&[3]), 1024, 3, &[]);
@@ -278,33 +280,33 @@ fn warnings() {
     check(&cluster(&[3, 3, 2, 2]), 1024, 3, &[]);
 
     // Five nodes in three zones: the fifth is alone in its zone and holds a replica of everything.
-    let lone = "zone \"z2\" is small: n5 holds 1024 partition replicas, 66% above its share of 614, \
-                because the owners of a partition are spread over zones; \
-                more nodes in zone \"z2\" even it out";
+    let lone = "zone \"z2\" is small: n5 holds 1024 partition replicas, 66% above its share of \
+             614, because the owners of a partition are spread over zones; add nodes to zone \
+             \"z2\" to balance the load";
     check(&cluster(&[2, 2, 1]), 1024, 3, &[lone]);
-    // One zone of three has a node more, and its nodes less to hold. With 13 in the others that is
-    // worth a word, with 33 it is not.
+    // One of three zones has an extra node. The imbalance is reported if the other zones have 13
+    // nodes, but not if they have 33.
     let few = "zone \"z2\" is small: n33 holds 79 partition replicas, 3% above its share of 76, \
-               because the owners of a partition are spread over zones; \
-               more nodes in zone \"z2\" even it out";
+             because the owners of a partition are spread over zones; add nodes to zone \"z2\" \
+             to balance the load";
     check(&cluster(&[14, 13, 13]), 1024, 3, &[few]);
     check(&cluster(&[34, 33, 33]), 4096, 3, &[]);
 
-    let two = "2 zones for 3 replicas: some zones hold 2 of the 3 owners of a partition, \
-               which can fail together; nodes in 1 more zones mend it";
+    let two = "2 zones for 3 replicas: some zones hold 2 of the 3 owners of a partition, which \
+             can fail together; add nodes in 1 more zones";
     check(&cluster(&[4, 3]), 1024, 3, &[two]);
     let lone = lone.replace("z2", "z1");
     check(&cluster(&[4, 1]), 1024, 3, &[&lone, two]);
 
     // 1024 partitions serve 48 nodes with three replicas, not 49.
     check(&cluster(&[48]), 1024, 3, &[]);
-    let few = "1024 partitions with 3 replicas are 62 for each of 49 nodes, fewer than 64: \
-               load spreads unevenly; 49 nodes want 2048, \
-               and the number is fixed when a cluster is created";
+    let few = "1024 partitions with 3 replicas give 62 partition replicas to each of 49 nodes, \
+             fewer than the recommended 64, so the load is uneven; 49 nodes need 2048 \
+             partitions, and the partition count is fixed when a cluster is created";
     check(&cluster(&[49]), 1024, 3, &[few]);
-    let few = "32 partitions with 3 replicas are 32 for each of 3 nodes, fewer than 64: \
-               load spreads unevenly; 3 nodes want 1024, \
-               and the number is fixed when a cluster is created";
+    let few = "32 partitions with 3 replicas give 32 partition replicas to each of 3 nodes, fewer \
+             than the recommended 64, so the load is uneven; 3 nodes need 1024 partitions, and \
+             the partition count is fixed when a cluster is created";
     check(&cluster(&[3]), 32, 3, &[few]);
 
     // n1 could hold one replica of each partition and no more, as with weight 3 of 6.
@@ -312,17 +314,16 @@ fn warnings() {
         let members = [member(1, 0, weight), member(2, 0, 1), member(3, 0, 1), member(4, 0, 1)];
         members.to_vec()
     };
-    let heavy = "weight 7 of n1 asks for 1433 partition replicas, and a node can hold each of the \
-                 1024 partitions once: the others hold the rest; \
-                 beside their weights 3 is the most it can use";
+    let heavy = "weight 7 of n1 corresponds to 1433 partition replicas, but a node can hold each of \
+             the 1024 partitions only once, so other nodes hold the rest; its maximum effective \
+             weight is 3";
     check(&one_and_three(7), 1024, 2, &[heavy]);
     check(&one_and_three(3), 1024, 2, &[]);
 }
 
-/// The recommended number of partitions is the least that serves so many nodes, and with it the
-/// planner has nothing to say about their number.
+/// The recommended partition count is the smallest that causes no warning.
 #[test]
-fn recommended_partitions() {
+fn recommended_partition_count_is_the_smallest_sufficient_one() {
     let recommended = |nodes, replicas| {
         let partitions = Partitions::recommended(nodes, replicas);
         partitions.map(Partitions::count)
@@ -352,28 +353,27 @@ fn recommended_partitions() {
     }
 }
 
-/// What cannot be planned, and that the message names the rule.
 #[test]
-fn refusals() {
+fn invalid_input_is_rejected_with_a_specific_error() {
     let check = |members: &[Member], replicas, previous: Option<&[Vec<NodeId>]>, message: &str| {
         let error: PlacementError =
             Placement::plan(members, Partitions::DEFAULT, replicas, previous).unwrap_err();
         assert_eq!(error.to_string(), message);
     };
     let three = cluster(&[3]);
-    check(&three, 0, None, "0 replicas: the number must be from 1 to 16");
-    check(&cluster(&[20]), 17, None, "17 replicas: the number must be from 1 to 16");
-    check(&three, 4, None, "4 replicas need as many members, and there are 3");
-    check(&[], 1, None, "1 replicas need as many members, and there are 0");
+    check(&three, 0, None, "invalid replica count 0: must be from 1 to 16");
+    check(&cluster(&[20]), 17, None, "invalid replica count 17: must be from 1 to 16");
+    check(&three, 4, None, "4 replicas require at least as many members, but the cluster has 3");
+    check(&[], 1, None, "1 replicas require at least as many members, but the cluster has 0");
     let twice = [three.clone(), vec![member(2, 1, 1)]].concat();
-    check(&twice, 3, None, "n2 is a member twice");
+    check(&twice, 3, None, "member n2 is listed twice");
     let idle = [three.clone(), vec![member(9, 1, 0)]].concat();
-    check(&idle, 3, None, "n9 has weight 0: a member that shall own nothing leaves");
+    check(&idle, 3, None, "n9 has weight 0: use a weight of at least 1, or remove the node");
     let short = vec![vec![]; 512];
     check(&three, 3, Some(&short), "the previous table has 512 entries for 1024 partitions");
 }
 
-/// Nodes with weights, in zones, by id.
+/// Generates a map from node ID to zone and weight.
 fn weighted() -> impl Strategy<Value = BTreeMap<u32, (usize, u32)>> {
     prop::collection::btree_map(1..30_u32, (0..4_usize, 1..8_u32), 3..=10)
 }
@@ -385,7 +385,7 @@ fn weighted_members(nodes: &BTreeMap<u32, (usize, u32)>) -> Vec<Member> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
-    /// Any weights in any zones, and any change to any other weights and zones.
+    /// Holds for arbitrary weights and zones, and after an arbitrary change of both.
     #[test]
     fn weights_are_respected(first in weighted(), then in weighted(), replicas in 1..=3_u8) {
         let members = weighted_members(&first);
@@ -395,13 +395,11 @@ proptest! {
         let after = plan(&members, 32, replicas, Some(&before)).table;
         let ideal = check_valid(&members, 32, replicas.into(), &after);
         ideal.check_shares(&after);
-        prop_assert!(!ideal.less_could_move(&before, &after));
+        prop_assert!(!ideal.has_cheaper_solution(&before, &after));
     }
 
-    /// A previous table from anywhere is taken as far as it makes sense and never leads to a wrong
-    /// one.
     #[test]
-    fn any_previous_table_is_survived(
+    fn arbitrary_previous_table_yields_a_valid_placement(
         nodes in weighted(),
         replicas in 1..=3_u8,
         table in prop::collection::vec(prop::collection::vec((0..30_u32).prop_map(NodeId), 0..6), 16),

@@ -1,13 +1,13 @@
-//! Every rule of a quorum, with what the caller is told.
+//! Tests of quorum validation and its error messages.
 
-use atoll_ring::{Level, Quorum, QuorumError, QuorumRequest};
+use atoll_ring::{ConsistencyLevel, Quorum, QuorumError, QuorumRequest};
 
-/// A request in short: `"n=3 r=quorum w=all dw=0"`.
+/// Parses a request such as `"n=3 r=quorum w=all dw=0"`.
 fn request(text: &str) -> QuorumRequest {
     let mut request = QuorumRequest::default();
     for option in text.split_whitespace() {
         let (name, value) = option.split_once('=').unwrap();
-        let level = || Some(value.parse::<Level>().unwrap());
+        let level = || Some(value.parse::<ConsistencyLevel>().unwrap());
         match name {
             "n" => request.n = Some(value.parse().unwrap()),
             "r" => request.r = level(),
@@ -22,9 +22,8 @@ fn request(text: &str) -> QuorumRequest {
     request
 }
 
-/// What is left out follows from the bucket's N.
 #[test]
-fn defaults_and_words() {
+fn defaults_and_named_levels_resolve_from_n() {
     let check = |bucket_n: u8, text: &str, expected: [u8; 4]| {
         let quorum = Quorum::new(&request(text), bucket_n).unwrap();
         assert_eq!(
@@ -53,9 +52,9 @@ fn defaults_and_words() {
     check(3, "w=1", [3, 2, 1, 1]);
 }
 
-/// How many answers must be owners': none by default, all of them if strict, whatever pr and pw say.
+/// pr and pw default to 0. A strict quorum overrides them with r and w.
 #[test]
-fn owners_among_the_answers() {
+fn strict_quorum_requires_all_responses_from_owners() {
     let check = |text: &str, sloppy: bool, pr: u8, pw: u8| {
         let quorum = Quorum::new(&request(text), 3).unwrap();
         assert_eq!((quorum.sloppy(), quorum.pr(), quorum.pw()), (sloppy, pr, pw), "{text}");
@@ -68,67 +67,74 @@ fn owners_among_the_answers() {
     check("sloppy=false r=3 pr=1 pw=0", false, 3, 2);
 }
 
-/// What cannot be met, the rule it breaks, and whether a client can tell without knowing the
-/// bucket.
+/// Checks each error, its message, and whether a client can detect it without knowing the bucket.
 #[test]
-fn refusals() {
-    let check =
-        |bucket_n: u8, text: &str, known_at_once: bool, error: QuorumError, message: &str| {
-            assert_eq!(Quorum::new(&request(text), bucket_n), Err(error), "N={bucket_n} {text}");
-            let expected = if known_at_once { Err(error) } else { Ok(()) };
-            assert_eq!(Quorum::check(&request(text)), expected, "{text}");
-            assert_eq!(error.to_string(), message);
-        };
+fn unsatisfiable_settings_are_rejected() {
+    let check = |bucket_n: u8,
+                 text: &str,
+                 is_bucket_independent: bool,
+                 error: QuorumError,
+                 message: &str| {
+        assert_eq!(Quorum::new(&request(text), bucket_n), Err(error), "N={bucket_n} {text}");
+        let expected = if is_bucket_independent { Err(error) } else { Ok(()) };
+        assert_eq!(Quorum::check(&request(text)), expected, "{text}");
+        assert_eq!(error.to_string(), message);
+    };
     use QuorumError::{
         DwAboveW, NAboveBucket, PrAboveR, PwAboveW, RAboveN, WAboveN, ZeroN, ZeroR, ZeroW,
     };
-    check(3, "n=0", true, ZeroN, "n=0: at least one owner must take part");
-    check(3, "r=0", true, ZeroR, "r=0: a read needs at least one answer");
-    let zero_w = "w=0: a write needs at least one ack (for speed without fsync ask for dw=0)";
+    check(3, "n=0", true, ZeroN, "n=0: at least one owner must participate");
+    check(3, "r=0", true, ZeroR, "r=0: a read needs at least one response");
+    let zero_w = "w=0: a write needs at least one ack (use dw=0 to avoid waiting for fsync)";
     check(3, "w=0", true, ZeroW, zero_w);
     check(3, "w=0 dw=0", true, ZeroW, zero_w);
-    let above = "n=4 is more than the bucket's N=3: only its owners hold its keys";
+    let above = "n=4 is more than the bucket's N=3: only N owners store its keys";
     check(3, "n=4", false, NAboveBucket { n: 4, bucket_n: 3 }, above);
-    let r_above = "r=4 is more than n=3: a read cannot need more answers than owners taking part";
+    let r_above = "r=4 is more than n=3: a read cannot require more responses than there are \
+             participating owners";
     check(3, "r=4", false, RAboveN { r: 4, n: 3 }, r_above);
     check(5, "n=3 r=4", true, RAboveN { r: 4, n: 3 }, r_above);
-    let w_above = "w=4 is more than n=3: a write cannot need more acks than owners taking part";
+    let w_above = "w=4 is more than n=3: a write cannot require more acks than there are \
+             participating owners";
     check(3, "w=4", false, WAboveN { w: 4, n: 3 }, w_above);
     check(5, "n=3 w=4", true, WAboveN { w: 4, n: 3 }, w_above);
-    let pr_above = "pr=2 is more than r=1: only the answers that are waited for can be owners'";
+    let pr_above =
+        "pr=2 is more than r=1: pr counts the owners among the r responses; lower pr or raise r";
     check(3, "r=1 pr=2", true, PrAboveR { pr: 2, r: 1 }, pr_above);
     check(3, "r=1 pr=quorum", false, PrAboveR { pr: 2, r: 1 }, pr_above);
     check(5, "n=3 r=1 pr=quorum", true, PrAboveR { pr: 2, r: 1 }, pr_above);
-    // Also where pr would not be looked at.
+    // This also applies to strict quorums, which otherwise ignore pr.
     check(3, "r=1 pr=2 sloppy=false", true, PrAboveR { pr: 2, r: 1 }, pr_above);
-    let pw_above = "pw=3 is more than w=2: only the acks that are waited for can be owners'";
+    let pw_above =
+        "pw=3 is more than w=2: pw counts the owners among the w acks; lower pw or raise w";
     check(3, "w=2 pw=3", true, PwAboveW { pw: 3, w: 2 }, pw_above);
     check(3, "pw=all", false, PwAboveW { pw: 3, w: 2 }, pw_above);
-    let dw_above = "dw=3 is more than w=2: only the acks that are waited for can be fsynced ones";
+    let dw_above =
+        "dw=3 is more than w=2: dw counts the fsynced acks among the w acks; lower dw or raise w";
     check(3, "w=2 dw=3", true, DwAboveW { dw: 3, w: 2 }, dw_above);
     check(3, "dw=3", false, DwAboveW { dw: 3, w: 2 }, dw_above);
     check(5, "n=3 dw=all", true, DwAboveW { dw: 3, w: 2 }, dw_above);
     check(3, "dw=all", false, DwAboveW { dw: 3, w: 2 }, dw_above);
 }
 
-/// Over all small requests: what `check` refuses, `new` refuses too, for every bucket, and what
-/// `new` grants keeps the rules.
+/// For all small requests, `new` rejects whatever `check` rejects, and every accepted quorum
+/// satisfies the invariants.
 #[test]
 fn check_and_new_agree() {
     let levels = || {
-        let counts = (0..=4).map(|count| Some(Level::Count(count)));
-        counts.chain([None, Some(Level::Quorum), Some(Level::All)])
+        let counts = (0..=4).map(|count| Some(ConsistencyLevel::Count(count)));
+        counts.chain([None, Some(ConsistencyLevel::Quorum), Some(ConsistencyLevel::All)])
     };
     for n in (0..=4).map(Some).chain([None]) {
         for r in levels() {
             for w in levels() {
-                // The same rules for all three, so one part at a time is enough.
+                // pr, pw and dw follow the same rules, so varying one at a time is sufficient.
                 for (part, sloppy) in parts(levels) {
                     let request = QuorumRequest { n, r, w, sloppy, ..part };
-                    let mut granted = false;
+                    let mut accepted = false;
                     for bucket_n in 1..=5 {
                         if let Ok(quorum) = Quorum::new(&request, bucket_n) {
-                            granted = true;
+                            accepted = true;
                             let (n, r, w) = (quorum.n(), quorum.r(), quorum.w());
                             assert!(1 <= r && r <= n && 1 <= w && w <= n && n <= bucket_n);
                             assert!(quorum.pr() <= r && quorum.pw() <= w && quorum.dw() <= w);
@@ -139,7 +145,7 @@ fn check_and_new_agree() {
                         }
                     }
                     if Quorum::check(&request).is_err() {
-                        assert!(!granted, "{request:?}");
+                        assert!(!accepted, "{request:?}");
                     }
                 }
             }
@@ -147,8 +153,8 @@ fn check_and_new_agree() {
     }
 }
 
-/// Every level as pr, as pw and as dw, sloppy and strict.
-fn parts<I: Iterator<Item = Option<Level>>>(
+/// Returns each level as pr, pw and dw, both sloppy and strict.
+fn parts<I: Iterator<Item = Option<ConsistencyLevel>>>(
     levels: impl Fn() -> I,
 ) -> Vec<(QuorumRequest, Option<bool>)> {
     let none = QuorumRequest::default();
@@ -164,30 +170,29 @@ fn parts<I: Iterator<Item = Option<Level>>>(
         .collect()
 }
 
-/// Levels are read from words and numbers, and shown so that they read back.
 #[test]
-fn levels() {
-    let check = |text: &str, level: Level, shown: &str| {
+fn consistency_level_parses_names_and_numbers() {
+    let check = |text: &str, level: ConsistencyLevel, displayed: &str| {
         assert_eq!(text.parse(), Ok(level));
-        assert_eq!(level.to_string(), shown);
-        assert_eq!(shown.parse(), Ok(level));
+        assert_eq!(level.to_string(), displayed);
+        assert_eq!(displayed.parse(), Ok(level));
     };
-    check("one", Level::Count(1), "1");
-    check("two", Level::Count(2), "2");
-    check("three", Level::Count(3), "3");
-    check("quorum", Level::Quorum, "quorum");
-    check("all", Level::All, "all");
-    check("0", Level::Count(0), "0");
-    check("7", Level::Count(7), "7");
+    check("one", ConsistencyLevel::Count(1), "1");
+    check("two", ConsistencyLevel::Count(2), "2");
+    check("three", ConsistencyLevel::Count(3), "3");
+    check("quorum", ConsistencyLevel::Quorum, "quorum");
+    check("all", ConsistencyLevel::All, "all");
+    check("0", ConsistencyLevel::Count(0), "0");
+    check("7", ConsistencyLevel::Count(7), "7");
     for text in ["", "many", "Quorum", "-1", "+1", "1.5", "256", " 1", "four"] {
-        let error = text.parse::<Level>().unwrap_err().to_string();
-        assert!(error.contains("one of one, two, three, quorum, all"), "{error}");
+        let error = text.parse::<ConsistencyLevel>().unwrap_err().to_string();
+        assert!(error.contains("or one, two, three, quorum or all"), "{error}");
     }
 }
 
-/// A quorum from outside is checked like any other, and a request may leave everything out.
+/// A deserialized quorum is validated, and all fields of a request are optional.
 #[test]
-fn documents() {
+fn json_quorum_is_validated_and_request_fields_are_optional() {
     let json = r#"{"n":3,"r":2,"w":4,"pr":0,"pw":0,"dw":2,"sloppy":true}"#;
     let error = serde_json::from_str::<Quorum>(json).unwrap_err().to_string();
     assert!(error.contains("w=4 is more than n=3"), "{error}");

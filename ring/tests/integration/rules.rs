@@ -1,11 +1,11 @@
-//! Each rule of the ring that one can break, with what is said then. Whatever is refused changes
-//! nothing; `changes.rs` shows that over many rows of commands.
+//! Tests of each rule of the membership state machine and its error message. `changes.rs` covers
+//! random command sequences.
 
 use std::collections::BTreeMap;
 
 use atoll_ring::{
-    ClusterId, Command, Entry, Epoch, INVITATIONS_MAX, MEMBERS_MAX, Member, MemberState, NodeId,
-    Partition, Partitions, Plan, Rejected, View, Wish,
+    ClusterId, Epoch, INVITATIONS_MAX, MEMBERS_MAX, Member, MemberState, MembershipCommand,
+    MembershipEntry, NodeId, Partition, Partitions, RebalancePlan, Rejected, TopologyChange, View,
 };
 
 const NOW_MS: u64 = 1_000_000;
@@ -24,21 +24,21 @@ fn cluster(nodes: u32) -> View {
     View::create(ClusterId([7; 16]), partitions, 3, members).unwrap().0
 }
 
-fn at(view: &View, at_ms: u64, command: Command) -> Result<View, Rejected> {
-    view.apply(&Entry { epoch: Epoch(view.epoch().0 + 1), at_ms, command })
+fn apply_at(view: &View, at_ms: u64, command: MembershipCommand) -> Result<View, Rejected> {
+    view.apply(&MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms, command })
 }
 
-fn apply(view: &View, command: Command) -> Result<View, Rejected> {
-    at(view, NOW_MS, command)
+fn apply(view: &View, command: MembershipCommand) -> Result<View, Rejected> {
+    apply_at(view, NOW_MS, command)
 }
 
-fn invite(node: u32) -> Command {
+fn invite(node: u32) -> MembershipCommand {
     let invitation = [node as u8; 16];
-    Command::Invite { invitation, node: NodeId(node), expires_ms: NOW_MS + 900_000 }
+    MembershipCommand::Invite { invitation, node: NodeId(node), expires_ms: NOW_MS + 900_000 }
 }
 
-fn register(node: u32, last: u8) -> Command {
-    Command::Register {
+fn register(node: u32, last: u8) -> MembershipCommand {
+    MembershipCommand::Register {
         invitation: [node as u8; 16],
         node: NodeId(node),
         address: ([10, 0, 9, last], 7400).into(),
@@ -47,320 +47,369 @@ fn register(node: u32, last: u8) -> Command {
     }
 }
 
-/// Three nodes, and a fourth that has registered.
+/// Returns a three-node cluster with a fourth node that has registered.
 fn registered() -> View {
     apply(&apply(&cluster(3), invite(4)).unwrap(), register(4, 4)).unwrap()
 }
 
-fn wish(view: &View, wish: Wish) -> Result<View, Rejected> {
-    apply(view, Plan::of(view, &wish)?.command())
+fn plan_and_apply(view: &View, plan_and_apply: TopologyChange) -> Result<View, Rejected> {
+    apply(view, RebalancePlan::new(view, &plan_and_apply)?.command())
 }
 
-/// Everything that is wanted has moved.
-fn settled(mut view: View) -> View {
+/// Starts and finishes all scheduled moves.
+fn finish_all_moves(mut view: View) -> View {
     while !view.wanted().is_empty() {
         let partitions = view.wanted().keys().copied().collect();
-        view = apply(&view, Command::Begin { partitions }).unwrap();
+        view = apply(&view, MembershipCommand::Begin { partitions }).unwrap();
         view = apply(&view, finish(&view)).unwrap();
     }
     view
 }
 
-fn finish(view: &View) -> Command {
+fn finish(view: &View) -> MembershipCommand {
     let moves = view.moves().keys();
-    Command::Finish { partitions: moves.map(|at| (*at, view.last_changed(*at))).collect() }
+    MembershipCommand::Finish {
+        partitions: moves.map(|at| (*at, view.last_changed(*at))).collect(),
+    }
 }
 
 #[track_caller]
 fn check(result: Result<View, Rejected>, message: &str) {
-    let error = result.expect_err("it is refused").to_string();
+    let error = result.expect_err("the command is rejected").to_string();
     assert!(error.contains(message), "{error:?} instead of {message:?}");
 }
 
-/// Issue: "join with a used, expired or foreign token; a node id seen before; an address already
-/// taken; a weight of 0".
+/// Covers used, expired and foreign invitations, reused IDs, duplicate addresses, weight 0 and
+/// invalid zones.
 #[test]
-fn who_may_register() {
+fn invalid_registrations_are_rejected() {
     let view = apply(&cluster(3), invite(4)).unwrap();
-    check(apply(&view, register(5, 4)), "this join file was used, or expired long ago");
-    let late = at(&view, NOW_MS + 900_000 + 61_000, register(4, 4));
-    check(late, "this join file expired 61 s ago: make another one with `atoll cluster token`");
-    assert!(at(&view, NOW_MS + 900_000, register(4, 4)).is_ok(), "in its last millisecond");
+    check(apply(&view, register(5, 4)), "this join file was already used, has expired");
+    let late = apply_at(&view, NOW_MS + 900_000 + 61_000, register(4, 4));
+    check(late, "this join file expired 61 s ago: create a new one with `atoll cluster invite`");
+    assert!(apply_at(&view, NOW_MS + 900_000, register(4, 4)).is_ok(), "in its last millisecond");
     let member = apply(&view, register(4, 4)).unwrap();
-    check(apply(&member, register(4, 5)), "this join file was used");
-    check(apply(&member, invite(4)), "n4 was given to a node before");
-    check(apply(&view, invite(4)), "n4 was given to a node before");
+    check(apply(&member, register(4, 5)), "this join file was already used");
+    check(apply(&member, invite(4)), "node ID n4 has already been assigned");
+    check(apply(&view, invite(4)), "node ID n4 has already been assigned");
     let five = apply(&member, invite(5)).unwrap();
-    check(apply(&five, register(5, 4)), "10.0.9.4:7400 is the address of n4");
+    check(apply(&five, register(5, 4)), "address 10.0.9.4:7400 is already used by n4");
     let changed = |change: &dyn Fn(&mut String, &mut u32)| {
         let mut command = register(5, 5);
-        let Command::Register { zone, weight, .. } = &mut command else { unreachable!() };
+        let MembershipCommand::Register { zone, weight, .. } = &mut command else { unreachable!() };
         change(zone, weight);
         apply(&five, command)
     };
-    check(changed(&|_, weight| *weight = 0), "n5 with weight 0: give it at least 1");
-    check(changed(&|zone, _| zone.clear()), "a zone has a name of 1 to 64 bytes");
+    check(changed(&|_, weight| *weight = 0), "n5 cannot have weight 0: use at least 1");
+    check(changed(&|zone, _| zone.clear()), "a zone name must have 1 to 64 bytes");
     check(changed(&|zone, _| *zone = "z".repeat(65)), "this one has 65");
     let now = apply(&five, register(5, 5)).unwrap();
     let new = now.member(NodeId(5)).unwrap();
     assert_eq!(
-        (new.state, new.incarnation, now.settled(Partition(0)).len()),
+        (new.state, new.incarnation, now.target_owners(Partition(0)).len()),
         (MemberState::Joining, 0, 3)
     );
 }
 
-/// The join file of an invitation that is over has a certificate for its id. Nobody else gets the
-/// id, and the invitation cannot be used either.
+/// The join file of an expired invitation still contains a certificate for its ID, so the ID must
+/// not be reassigned.
 #[test]
-fn an_id_whose_invitation_expired_is_never_given() {
+fn id_of_expired_invitation_is_never_reused() {
     let view = apply(&cluster(3), invite(4)).unwrap();
     let later = NOW_MS + 900_001;
-    check(at(&view, later, register(4, 4)), "expired");
-    check(at(&view, later, invite(4)), "n4 was given to a node before");
-    let view = at(&view, later, invite(5)).unwrap();
+    check(apply_at(&view, later, register(4, 4)), "expired");
+    check(apply_at(&view, later, invite(4)), "node ID n4 has already been assigned");
+    let view = apply_at(&view, later, invite(5)).unwrap();
     assert_eq!(view.removed()[0].id, NodeId(4));
-    check(at(&view, later, register(4, 4)), "expired long ago");
-    check(at(&view, later, invite(4)), "n4 was given to a node before");
+    check(apply_at(&view, later, register(4, 4)), "was already used, has expired");
+    check(apply_at(&view, later, invite(4)), "node ID n4 has already been assigned");
 }
 
-/// Invitations and members are bounded, and what is at the bound says so.
 #[test]
-fn bounds() {
+fn invitation_and_member_limits_are_enforced() {
     let mut view = cluster(3);
     for node in 0..INVITATIONS_MAX as u32 {
         view = apply(&view, invite(10 + node)).unwrap();
     }
-    check(apply(&view, invite(200)), "64 join files are open");
+    check(apply(&view, invite(200)), "the limit of 64 unused join files");
     let large = cluster(MEMBERS_MAX as u32);
-    check(apply(&large, invite(5000)), "a cluster has at most 4096");
+    check(apply(&large, invite(5000)), "a cluster is limited to 4096 members");
 }
 
-/// Issue: "a removed node can never vote or acknowledge again under its old id".
+/// A removed node can never vote or acknowledge again under its old ID.
 #[test]
-fn removed_for_ever() {
-    let view = settled(wish(&registered(), Wish::Join { node: NodeId(4) }).unwrap());
+fn removed_node_id_is_permanently_rejected() {
+    let view = finish_all_moves(
+        plan_and_apply(&registered(), TopologyChange::Join { node: NodeId(4) }).unwrap(),
+    );
     let voters = [1, 2, 4].map(NodeId).to_vec();
-    let view = apply(&view, Command::Voters { voters }).unwrap();
-    check(apply(&view, Command::Retire { node: NodeId(3) }), "n3 is active; let it leave first");
-    let view = wish(&view, Wish::RemoveDead { node: NodeId(3) }).unwrap();
-    check(apply(&view, Command::Retire { node: NodeId(3) }), "n3 still owns");
-    let view = apply(&settled(view), Command::Retire { node: NodeId(3) }).unwrap();
+    let view = apply(&view, MembershipCommand::Voters { voters }).unwrap();
+    check(
+        apply(&view, MembershipCommand::Retire { node: NodeId(3) }),
+        "n3 is active; decommission it first",
+    );
+    let view = plan_and_apply(&view, TopologyChange::RemoveDead { node: NodeId(3) }).unwrap();
+    check(apply(&view, MembershipCommand::Retire { node: NodeId(3) }), "n3 still owns");
+    let view =
+        apply(&finish_all_moves(view), MembershipCommand::Retire { node: NodeId(3) }).unwrap();
     let gone = "n3 was removed in epoch";
-    check(wish(&view, Wish::Join { node: NodeId(3) }), gone);
-    check(wish(&view, Wish::Reweight { node: NodeId(3), weight: 2 }), gone);
-    check(apply(&view, Command::Incarnation { node: NodeId(3), incarnation: 5 }), gone);
-    check(apply(&view, Command::Retire { node: NodeId(3) }), gone);
-    check(apply(&view, invite(3)), "n3 was given to a node before");
-    check(apply(&view, Command::Voters { voters: vec![NodeId(3)] }), "n3 cannot vote");
-    check(apply(&view, Command::Recovered { by: NodeId(3) }), "n3 cannot vote");
+    check(plan_and_apply(&view, TopologyChange::Join { node: NodeId(3) }), gone);
+    check(plan_and_apply(&view, TopologyChange::Reweight { node: NodeId(3), weight: 2 }), gone);
+    check(apply(&view, MembershipCommand::Incarnation { node: NodeId(3), incarnation: 5 }), gone);
+    check(apply(&view, MembershipCommand::Retire { node: NodeId(3) }), gone);
+    check(apply(&view, invite(3)), "node ID n3 has already been assigned");
+    check(apply(&view, MembershipCommand::Voters { voters: vec![NodeId(3)] }), "n3 cannot vote");
+    check(apply(&view, MembershipCommand::Recovered { by: NodeId(3) }), "n3 cannot vote");
 }
 
-/// Who leaves, dies or is replaced, and when not.
 #[test]
-fn who_may_go() {
+fn leave_remove_and_replace_require_a_valid_member_state() {
     let three = registered();
-    check(wish(&three, Wish::Leave { node: NodeId(1) }), "2 nodes would be left for 3 replicas");
-    check(wish(&three, Wish::RemoveDead { node: NodeId(1) }), "2 nodes would be left");
-    // One that has not joined may go, and be replaced by nobody.
-    let gone = wish(&three, Wish::Leave { node: NodeId(4) }).unwrap();
-    assert!(apply(&gone, Command::Retire { node: NodeId(4) }).is_ok());
-    let alone = Wish::Replace { old: NodeId(1), new: NodeId(2), dead: false };
-    check(wish(&three, alone), "n2 is active; only a node that has just registered joins");
-    let itself = Wish::Replace { old: NodeId(4), new: NodeId(4), dead: true };
-    check(wish(&three, itself), "n4 is joining; it cannot take its own place");
-    let nobody = Wish::Replace { old: NodeId(9), new: NodeId(4), dead: true };
-    check(wish(&three, nobody), "n9 is no member");
-    let replaced = wish(&three, Wish::Replace { old: NodeId(1), new: NodeId(4), dead: true });
+    check(
+        plan_and_apply(&three, TopologyChange::Leave { node: NodeId(1) }),
+        "2 nodes would be left for 3 replicas",
+    );
+    check(
+        plan_and_apply(&three, TopologyChange::RemoveDead { node: NodeId(1) }),
+        "2 nodes would be left",
+    );
+    // A node that has not joined may leave without a replacement.
+    let gone = plan_and_apply(&three, TopologyChange::Leave { node: NodeId(4) }).unwrap();
+    assert!(apply(&gone, MembershipCommand::Retire { node: NodeId(4) }).is_ok());
+    let alone = TopologyChange::Replace { old: NodeId(1), new: NodeId(2), dead: false };
+    check(plan_and_apply(&three, alone), "n2 is active; only a newly registered node can join");
+    let itself = TopologyChange::Replace { old: NodeId(4), new: NodeId(4), dead: true };
+    check(plan_and_apply(&three, itself), "n4 is joining; a node cannot replace itself");
+    let unknown_node = TopologyChange::Replace { old: NodeId(9), new: NodeId(4), dead: true };
+    check(plan_and_apply(&three, unknown_node), "n9 is not a member");
+    let replaced = plan_and_apply(
+        &three,
+        TopologyChange::Replace { old: NodeId(1), new: NodeId(4), dead: true },
+    );
     assert_eq!(replaced.unwrap().member(NodeId(1)).unwrap().state, MemberState::Dead);
 
-    let four = settled(wish(&three, Wish::Join { node: NodeId(4) }).unwrap());
-    let leaving = wish(&four, Wish::Leave { node: NodeId(2) }).unwrap();
-    check(wish(&leaving, Wish::Leave { node: NodeId(2) }), "partitions are on their way");
-    check(wish(&leaving, Wish::RemoveDead { node: NodeId(3) }), "2 nodes would be left");
-    let dead = wish(&leaving, Wish::RemoveDead { node: NodeId(2) }).unwrap();
-    assert_eq!(dead.member(NodeId(2)).unwrap().state, MemberState::Dead, "it died on its way");
-    check(wish(&dead, Wish::RemoveDead { node: NodeId(2) }), "wait until its partitions");
+    let four =
+        finish_all_moves(plan_and_apply(&three, TopologyChange::Join { node: NodeId(4) }).unwrap());
+    let leaving = plan_and_apply(&four, TopologyChange::Leave { node: NodeId(2) }).unwrap();
     check(
-        apply(&dead, Command::Incarnation { node: NodeId(2), incarnation: 5 }),
-        "a new node only",
+        plan_and_apply(&leaving, TopologyChange::Leave { node: NodeId(2) }),
+        "partition moves are in progress",
     );
-    // A cancel leaves the dead dead; they do not leave, and are removed once more.
-    let cancelled = apply(&dead, Command::Cancel).unwrap();
+    check(
+        plan_and_apply(&leaving, TopologyChange::RemoveDead { node: NodeId(3) }),
+        "2 nodes would be left",
+    );
+    let dead = plan_and_apply(&leaving, TopologyChange::RemoveDead { node: NodeId(2) }).unwrap();
+    assert_eq!(dead.member(NodeId(2)).unwrap().state, MemberState::Dead, "it died while leaving");
+    check(
+        plan_and_apply(&dead, TopologyChange::RemoveDead { node: NodeId(2) }),
+        "wait until its partitions",
+    );
+    check(
+        apply(&dead, MembershipCommand::Incarnation { node: NodeId(2), incarnation: 5 }),
+        "only rejoin as a new node",
+    );
+    // A dead node stays dead after a cancel. It cannot leave, but can be removed again.
+    let cancelled = apply(&dead, MembershipCommand::Cancel).unwrap();
     assert_eq!(cancelled.member(NodeId(2)).unwrap().state, MemberState::Dead);
-    check(wish(&cancelled, Wish::Leave { node: NodeId(2) }), "a dead node is removed");
-    check(wish(&cancelled, Wish::Reweight { node: NodeId(2), weight: 3 }), "changes nothing");
-    check(wish(&cancelled, Wish::Rezone { node: NodeId(2), zone: "b".into() }), "changes nothing");
-    let again = settled(wish(&cancelled, Wish::RemoveDead { node: NodeId(2) }).unwrap());
+    check(
+        plan_and_apply(&cancelled, TopologyChange::Leave { node: NodeId(2) }),
+        "remove it with `atoll cluster leave --dead n2`",
+    );
+    check(
+        plan_and_apply(&cancelled, TopologyChange::Reweight { node: NodeId(2), weight: 3 }),
+        "would have no effect",
+    );
+    check(
+        plan_and_apply(&cancelled, TopologyChange::Rezone { node: NodeId(2), zone: "b".into() }),
+        "would have no effect",
+    );
+    let again = finish_all_moves(
+        plan_and_apply(&cancelled, TopologyChange::RemoveDead { node: NodeId(2) }).unwrap(),
+    );
     assert!(again.partitions().all().all(|at| !again.owners(at).contains(NodeId(2))));
 }
 
-/// A cancel takes back what has not happened: who was leaving stays.
 #[test]
-fn a_cancel() {
-    let view = settled(wish(&registered(), Wish::Join { node: NodeId(4) }).unwrap());
-    check(apply(&view, Command::Cancel), "nothing moves");
-    let leaving = wish(&view, Wish::Leave { node: NodeId(1) }).unwrap();
-    let begun = Command::Begin { partitions: leaving.wanted().keys().take(2).copied().collect() };
-    let begun = apply(&leaving, begun).unwrap();
-    let stays = apply(&begun, Command::Cancel).unwrap();
+fn cancel_reverts_unfinished_moves_and_reactivates_leaving_node() {
+    let view = finish_all_moves(
+        plan_and_apply(&registered(), TopologyChange::Join { node: NodeId(4) }).unwrap(),
+    );
+    check(apply(&view, MembershipCommand::Cancel), "nothing to cancel");
+    let leaving = plan_and_apply(&view, TopologyChange::Leave { node: NodeId(1) }).unwrap();
+    let started =
+        MembershipCommand::Begin { partitions: leaving.wanted().keys().take(2).copied().collect() };
+    let started = apply(&leaving, started).unwrap();
+    let stays = apply(&started, MembershipCommand::Cancel).unwrap();
     assert_eq!(stays.member(NodeId(1)).unwrap().state, MemberState::Active);
     for partition in view.partitions().all() {
         assert_eq!(stays.owners(partition), view.owners(partition));
-        let was_joint = begun.moves().contains_key(&partition);
+        let was_joint = started.moves().contains_key(&partition);
         let last = if was_joint { stays.epoch() } else { view.last_changed(partition) };
         assert_eq!(stays.last_changed(partition), last);
     }
-    check(apply(&stays, finish(&begun)), "this move is over");
+    check(apply(&stays, finish(&started)), "the move is no longer in progress");
 }
 
-/// Begin and finish name what can begin and finish.
 #[test]
-fn steps_of_moves() {
-    let view = wish(&registered(), Wish::Join { node: NodeId(4) }).unwrap();
+fn begin_and_finish_reject_partitions_in_the_wrong_stage() {
+    let view = plan_and_apply(&registered(), TopologyChange::Join { node: NodeId(4) }).unwrap();
     let first = *view.wanted().first_key_value().unwrap().0;
-    let begin = |partitions: &[Partition]| Command::Begin { partitions: partitions.to_vec() };
-    check(apply(&view, begin(&[first, first])), "on its way already");
-    check(apply(&view, begin(&[Partition(9)])), "nobody wants it moved");
+    let begin =
+        |partitions: &[Partition]| MembershipCommand::Begin { partitions: partitions.to_vec() };
+    check(apply(&view, begin(&[first, first])), "already in progress");
+    check(apply(&view, begin(&[Partition(9)])), "no move is scheduled");
     let joint = apply(&view, begin(&[first])).unwrap();
-    check(apply(&joint, begin(&[first])), "on its way already");
+    check(apply(&joint, begin(&[first])), "already in progress");
     let session = joint.last_changed(first);
-    let done =
-        |at: Partition, session: u64| Command::Finish { partitions: vec![(at, Epoch(session))] };
-    check(apply(&joint, done(first, session.0 - 1)), "this move is over");
-    check(apply(&joint, done(Partition(9), session.0)), "this move is over");
+    let done = |at: Partition, session: u64| MembershipCommand::Finish {
+        partitions: vec![(at, Epoch(session))],
+    };
+    check(apply(&joint, done(first, session.0 - 1)), "the move is no longer in progress");
+    check(apply(&joint, done(Partition(9), session.0)), "the move is no longer in progress");
     let twice = vec![(first, session), (first, session)];
-    check(apply(&joint, Command::Finish { partitions: twice }), "this move is over");
+    check(
+        apply(&joint, MembershipCommand::Finish { partitions: twice }),
+        "the move is no longer in progress",
+    );
     assert!(apply(&joint, done(first, session.0)).is_ok());
 }
 
-/// A plan that somebody has edited, or that lost some of its lines.
 #[test]
-fn edited_plans() {
-    let view = settled(wish(&registered(), Wish::Join { node: NodeId(4) }).unwrap());
-    let leave = Wish::Leave { node: NodeId(2) };
-    let plan = Plan::of(&view, &leave).unwrap();
+fn incomplete_or_invalid_edited_plans_are_rejected() {
+    let view = finish_all_moves(
+        plan_and_apply(&registered(), TopologyChange::Join { node: NodeId(4) }).unwrap(),
+    );
+    let leave = TopologyChange::Leave { node: NodeId(2) };
+    let plan = RebalancePlan::new(&view, &leave).unwrap();
     let (&first, row) = plan.moves.first_key_value().unwrap();
-    type Moves = BTreeMap<Partition, Vec<NodeId>>;
-    let with = |edit: &dyn Fn(&mut Moves)| {
+    type MoveMap = BTreeMap<Partition, Vec<NodeId>>;
+    let config = |edit: &dyn Fn(&mut MoveMap)| {
         let mut edited = plan.clone();
         edit(&mut edited.moves);
         apply(&view, edited.command())
     };
-    let put = |row: &[NodeId]| with(&|moves| drop(moves.insert(first, row.to_vec())));
-    check(with(&|moves| drop(moves.remove(&first))), "to n2, which does not stay");
-    check(put(&[row[0], row[1], NodeId(2)]), "n2 cannot own it");
-    check(put(&[row[0], row[1], NodeId(9)]), "n9 cannot own it");
+    let put = |row: &[NodeId]| config(&|moves| drop(moves.insert(first, row.to_vec())));
+    check(config(&|moves| drop(moves.remove(&first))), "on n2, which is not an active member");
+    check(put(&[row[0], row[1], NodeId(2)]), "target owner n2 is not an active member");
+    check(put(&[row[0], row[1], NodeId(9)]), "target owner n9 is not an active member");
     check(put(&[row[0], row[1], row[1]]), "twice");
-    check(put(&row[..2]), "2 owners for 3");
-    check(put(view.settled(first)), "n2 cannot own it");
-    let foreign = with(&|moves| drop(moves.insert(Partition(8), row.clone())));
-    check(foreign, "partition 8: there is no such partition");
-    let moves = BTreeMap::from([(first, view.settled(first).to_vec())]);
-    let nowhere = Command::Change { base: view.epoch(), wish: Wish::Rebalance, moves };
-    check(apply(&view, nowhere), "it is there");
-    let more = Command::Change {
+    check(put(&row[..2]), "2 target owners, expected 3");
+    check(put(view.target_owners(first)), "target owner n2 is not an active member");
+    let foreign = config(&|moves| drop(moves.insert(Partition(8), row.clone())));
+    check(foreign, "partition 8: no such partition");
+    let moves = BTreeMap::from([(first, view.target_owners(first).to_vec())]);
+    let nowhere =
+        MembershipCommand::Change { base: view.epoch(), change: TopologyChange::Rebalance, moves };
+    check(apply(&view, nowhere), "already assigned or moving");
+    let more = MembershipCommand::Change {
         base: view.epoch(),
-        wish: Wish::Replicas { replicas: 4 },
+        change: TopologyChange::Replicas { replicas: 4 },
         moves: BTreeMap::new(),
     };
-    check(apply(&view, more), "the plan leaves it 3 owners for 4");
+    check(apply(&view, more), "the plan leaves it with 3 owners, expected 4");
 }
 
-/// Somebody was faster, or the log is not ours.
 #[test]
-fn other_epochs() {
+fn entry_for_another_epoch_is_rejected() {
     let view = cluster(3);
-    for (epoch, made_for) in [(0, 0), (1, 0), (3, 2), (u64::MAX, u64::MAX - 1)] {
-        let entry = Entry { epoch: Epoch(epoch), at_ms: 0, command: Command::Cancel };
-        let error = Rejected::OtherEpoch { made_for: Epoch(made_for), now: Epoch(1) };
+    for (epoch, planned_for) in [(0, 0), (1, 0), (3, 2), (u64::MAX, u64::MAX - 1)] {
+        let entry =
+            MembershipEntry { epoch: Epoch(epoch), at_ms: 0, command: MembershipCommand::Cancel };
+        let error = Rejected::OtherEpoch { planned_for: Epoch(planned_for), current: Epoch(1) };
         assert_eq!(view.apply(&entry), Err(error));
     }
     let mut document = serde_json::to_value(&view).unwrap();
     document["epoch"] = u64::MAX.into();
     let last: View = serde_json::from_value(document).unwrap();
-    let entry = Entry { epoch: Epoch(0), at_ms: 0, command: invite(9) };
-    assert!(last.apply(&entry).is_err(), "epochs do not begin again");
+    let entry = MembershipEntry { epoch: Epoch(0), at_ms: 0, command: invite(9) };
+    assert!(last.apply(&entry).is_err(), "epochs do not wrap around");
 }
 
-/// Lives are counted one by one, and the last one there can be has no successor.
 #[test]
-fn incarnations() {
+fn incarnation_must_increase_by_one_without_overflow() {
     let view = cluster(3);
-    let life = |incarnation: u32| Command::Incarnation { node: NodeId(1), incarnation };
+    let new_incarnation =
+        |incarnation: u32| MembershipCommand::Incarnation { node: NodeId(1), incarnation };
     for wrong in [0, 3, 4, 6, u32::MAX] {
-        check(apply(&view, life(wrong)), "n1 is at incarnation 4");
+        check(apply(&view, new_incarnation(wrong)), "n1 is at incarnation 4");
     }
-    let next = apply(&view, life(5)).unwrap();
+    let next = apply(&view, new_incarnation(5)).unwrap();
     assert_eq!(next.member(NodeId(1)).unwrap().incarnation, 5);
-    assert_eq!(next.last_changed(Partition(0)), Epoch(2), "what it has promised before is void");
+    assert_eq!(next.last_changed(Partition(0)), Epoch(2), "its earlier promises are void");
     let mut document = serde_json::to_value(&view).unwrap();
     document["members"][0]["incarnation"] = u32::MAX.into();
     let last: View = serde_json::from_value(document).unwrap();
-    check(apply(&last, life(0)), "n1 is at incarnation 4294967295");
+    check(apply(&last, new_incarnation(0)), "n1 is at incarnation 4294967295");
 }
 
-/// A machine comes back elsewhere: only its address changes, also while partitions move. Nobody takes another's, and the dead
-/// have none.
+/// An address can change even during moves. Duplicate addresses and dead members are rejected.
 #[test]
-fn addresses() {
+fn readdress_changes_only_the_address() {
     let view = cluster(4);
-    let to = |node: u32, last: u8| Command::Readdress {
+    let to = |node: u32, last: u8| MembershipCommand::Readdress {
         node: NodeId(node),
         address: ([10, 0, 0, last], 7400).into(),
     };
     let moved = apply(&view, to(2, 77)).unwrap();
     assert_eq!(moved.member(NodeId(2)).unwrap().address, ([10, 0, 0, 77], 7400).into());
-    assert_eq!(moved.last_changed(Partition(0)), Epoch(1), "requests go on");
+    assert_eq!(moved.last_changed(Partition(0)), Epoch(1), "requests remain valid");
     apply(&moved, to(1, 2)).unwrap(); // it is free now
     apply(&view, to(2, 2)).unwrap(); // its own
-    check(apply(&view, to(2, 1)), "10.0.0.1:7400 is the address of n1");
-    check(apply(&view, to(9, 9)), "n9 is no member");
-    let leaving = wish(&view, Wish::Leave { node: NodeId(4) }).unwrap();
+    check(apply(&view, to(2, 1)), "address 10.0.0.1:7400 is already used by n1");
+    check(apply(&view, to(9, 9)), "n9 is not a member");
+    let leaving = plan_and_apply(&view, TopologyChange::Leave { node: NodeId(4) }).unwrap();
     apply(&leaving, to(4, 9)).unwrap();
-    let dead = wish(&view, Wish::RemoveDead { node: NodeId(4) }).unwrap();
-    check(apply(&dead, to(4, 9)), "comes back as a new node only");
+    let dead = plan_and_apply(&view, TopologyChange::RemoveDead { node: NodeId(4) }).unwrap();
+    check(apply(&dead, to(4, 9)), "only rejoin as a new node");
 }
 
-/// Who votes.
 #[test]
-fn voters() {
+fn voters_must_be_one_to_five_sorted_live_members() {
     let view = cluster(7);
     let vote = |ids: &[u32]| {
-        apply(&view, Command::Voters { voters: ids.iter().map(|id| NodeId(*id)).collect() })
+        apply(
+            &view,
+            MembershipCommand::Voters { voters: ids.iter().map(|id| NodeId(*id)).collect() },
+        )
     };
-    check(vote(&[]), "0 of them; 1 to 5 vote");
-    check(vote(&[1, 2, 3, 4, 5, 6]), "6 of them");
-    check(vote(&[2, 1]), "not in order");
-    check(vote(&[1, 1]), "not in order");
+    check(vote(&[]), "got 0 voters, expected 1 to 5");
+    check(vote(&[1, 2, 3, 4, 5, 6]), "got 6 voters");
+    check(vote(&[2, 1]), "not in ascending order");
+    check(vote(&[1, 1]), "not in ascending order");
     check(vote(&[1, 9]), "n9 cannot vote");
     assert_eq!(vote(&[2, 4, 6]).unwrap().voters(), [2, 4, 6].map(NodeId));
-    let dead = wish(&view, Wish::RemoveDead { node: NodeId(6) }).unwrap();
-    check(apply(&dead, Command::Voters { voters: vec![NodeId(6)] }), "n6 cannot vote");
-    let recovered = apply(&view, Command::Recovered { by: NodeId(5) }).unwrap();
-    assert_eq!(recovered.voters(), [NodeId(5)], "the others are gone from the log");
+    let dead = plan_and_apply(&view, TopologyChange::RemoveDead { node: NodeId(6) }).unwrap();
+    check(apply(&dead, MembershipCommand::Voters { voters: vec![NodeId(6)] }), "n6 cannot vote");
+    let recovered = apply(&view, MembershipCommand::Recovered { by: NodeId(5) }).unwrap();
+    assert_eq!(recovered.voters(), [NodeId(5)], "the other nodes are no longer voters");
 }
 
-/// A partition changes from four owners to three, and the last owner is to take the first seat. It
-/// dies. It never will have what that seat needs, so the partition stays as it was, though the dead
-/// node is among its old owners. (The first version let the move go on for ever.)
+/// Regression test. A partition shrinks from four owners to three, and the last owner dies while
+/// moving to the first slot. It can never complete its copy, so the move must be cancelled even
+/// though the dead node is an old owner.
 #[test]
-fn a_dead_owner_that_was_to_change_seats() {
-    let four = settled(wish(&cluster(6), Wish::Replicas { replicas: 4 }).unwrap());
+fn move_is_cancelled_if_owner_changing_slots_dies() {
+    let four = finish_all_moves(
+        plan_and_apply(&cluster(6), TopologyChange::Replicas { replicas: 4 }).unwrap(),
+    );
     let partition = Partition(0);
-    let row = four.settled(partition).to_vec();
+    let row = four.target_owners(partition).to_vec();
     let target = vec![row[3], row[1], row[2]];
-    let mut moves = Plan::of(&four, &Wish::Replicas { replicas: 3 }).unwrap().moves;
+    let mut moves =
+        RebalancePlan::new(&four, &TopologyChange::Replicas { replicas: 3 }).unwrap().moves;
     moves.insert(partition, target);
     let base = four.epoch();
-    let change = Command::Change { base, wish: Wish::Replicas { replicas: 3 }, moves };
+    let change =
+        MembershipCommand::Change { base, change: TopologyChange::Replicas { replicas: 3 }, moves };
     let wanted = apply(&four, change).unwrap();
-    let joint = apply(&wanted, Command::Begin { partitions: vec![partition] }).unwrap();
-    let buried = wish(&joint, Wish::RemoveDead { node: row[3] }).unwrap();
-    assert!(!buried.moves().contains_key(&partition));
-    assert_eq!(buried.settled(partition), row);
-    assert_eq!(buried.last_changed(partition), buried.epoch());
-    // Of the owner that is to leave, the move goes on.
-    let buried = wish(&joint, Wish::RemoveDead { node: row[0] }).unwrap();
-    assert!(buried.moves().contains_key(&partition));
-    assert_eq!(buried.last_changed(partition), joint.last_changed(partition));
+    let joint = apply(&wanted, MembershipCommand::Begin { partitions: vec![partition] }).unwrap();
+    let after_death = plan_and_apply(&joint, TopologyChange::RemoveDead { node: row[3] }).unwrap();
+    assert!(!after_death.moves().contains_key(&partition));
+    assert_eq!(after_death.target_owners(partition), row);
+    assert_eq!(after_death.last_changed(partition), after_death.epoch());
+    // If the leaving owner dies instead, the move continues.
+    let after_death = plan_and_apply(&joint, TopologyChange::RemoveDead { node: row[0] }).unwrap();
+    assert!(after_death.moves().contains_key(&partition));
+    assert_eq!(after_death.last_changed(partition), joint.last_changed(partition));
 }

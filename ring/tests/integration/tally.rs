@@ -1,14 +1,16 @@
-//! The tally against a second, naive one, and the claims that rest on it.
+//! Compares the tally with a naive implementation, and checks quorum overlap.
 
 use std::collections::BTreeSet;
 
-use atoll_ring::{Needs, NodeId, Outcome, Owners, Tally, Vote};
+use atoll_ring::{
+    NodeId, PartitionOwners, QuorumOutcome, QuorumRequirements, QuorumTally, ReplicaVote,
+};
 
 fn nodes(ids: &[u32]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
-/// All sets of owners that are tried: one set, and two that share all, some or no nodes.
+/// Returns the owner sets to test: single sets, and pairs that share all, some or no nodes.
 fn owner_sets() -> Vec<Vec<Vec<NodeId>>> {
     [
         vec![vec![1]],
@@ -24,40 +26,40 @@ fn owner_sets() -> Vec<Vec<Vec<NodeId>>> {
     .collect()
 }
 
-fn owners(sets: &[Vec<NodeId>]) -> Owners<'_> {
+fn owners(sets: &[Vec<NodeId>]) -> PartitionOwners<'_> {
     match sets {
-        [set] => Owners::One(set),
-        [old, new] => Owners::Joint { old, new },
+        [set] => PartitionOwners::One(set),
+        [old, new] => PartitionOwners::Joint { old, new },
         _ => panic!("one set or two"),
     }
 }
 
-/// Won is counted from the votes as they came; lost means that no further votes would win. No
-/// thought is spent on anything else: every way in which the votes could go on is tried.
-struct Naive<'a> {
+/// A naive tally. It recounts all votes and reports failure if no further votes could reach the
+/// quorum.
+struct NaiveTally<'a> {
     sets: &'a [Vec<NodeId>],
     needed: usize,
     durable: usize,
 }
 
-impl Naive<'_> {
-    /// Nodes that have written, and nodes that have fsynced, after these votes.
-    fn acks(votes: &[(NodeId, Vote)]) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
+impl NaiveTally<'_> {
+    /// Returns the nodes that have written and the nodes that have fsynced after these votes.
+    fn acks(votes: &[(NodeId, ReplicaVote)]) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
         let (mut written, mut durable, mut closed) =
             (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         for (node, vote) in votes {
             if closed.contains(node) {
-                continue; // a node that has refused has spoken its last word
+                continue; // votes after a refusal are ignored
             }
             match vote {
-                Vote::Written => {
+                ReplicaVote::Written => {
                     written.insert(*node);
                 }
-                Vote::Durable => {
+                ReplicaVote::Durable => {
                     written.insert(*node);
                     durable.insert(*node);
                 }
-                Vote::Refused => {
+                ReplicaVote::Refused => {
                     closed.insert(*node);
                 }
             }
@@ -65,8 +67,8 @@ impl Naive<'_> {
         (written, durable)
     }
 
-    fn won(&self, votes: &[(NodeId, Vote)]) -> bool {
-        let (written, durable) = Naive::acks(votes);
+    fn won(&self, votes: &[(NodeId, ReplicaVote)]) -> bool {
+        let (written, durable) = NaiveTally::acks(votes);
         let among = |acks: &BTreeSet<NodeId>, set: &[NodeId]| {
             set.iter().filter(|id| acks.contains(id)).count()
         };
@@ -75,83 +77,89 @@ impl Naive<'_> {
             .all(|set| among(&written, set) >= self.needed && among(&durable, set) >= self.durable)
     }
 
-    fn outcome(&self, votes: &[(NodeId, Vote)]) -> Outcome {
-        // More acks never hurt, so the best that can follow is that everybody acks durably.
-        let everybody = self.sets.iter().flatten().map(|node| (*node, Vote::Durable));
-        let best: Vec<_> = votes.iter().copied().chain(everybody).collect();
+    fn outcome(&self, votes: &[(NodeId, ReplicaVote)]) -> QuorumOutcome {
+        // More acks never hurt, so the best case is that all nodes ack durably.
+        let all_durable = self.sets.iter().flatten().map(|node| (*node, ReplicaVote::Durable));
+        let best: Vec<_> = votes.iter().copied().chain(all_durable).collect();
         match (self.won(votes), self.won(&best)) {
-            (true, _) => Outcome::Won,
-            (false, true) => Outcome::Pending,
-            (false, false) => Outcome::Lost,
+            (true, _) => QuorumOutcome::Reached,
+            (false, true) => QuorumOutcome::Pending,
+            (false, false) => QuorumOutcome::Failed,
         }
     }
 }
 
-/// A strict tally.
-fn strict(owners: Owners<'_>, needed: u8, durable: u8) -> Tally {
-    Tally::new(owners, Needs { acks: needed, owners: needed, durable }, false)
+/// Creates a strict tally.
+fn strict(owners: PartitionOwners<'_>, needed: u8, durable: u8) -> QuorumTally {
+    QuorumTally::new(owners, QuorumRequirements { acks: needed, owners: needed, durable }, false)
 }
 
-/// Every order of up to four votes of every kind by every node, also repeated and from a stranger,
-/// for every w and dw.
+/// Tries every sequence of up to four votes, including duplicates and votes from a non-owner, for
+/// every w and dw.
 #[test]
-fn every_order_of_votes() {
-    fn go_on(tally: &Tally, naive: &Naive<'_>, votes: &mut Vec<(NodeId, Vote)>, voters: &[NodeId]) {
+fn tally_matches_naive_count_for_every_vote_order() {
+    fn explore(
+        tally: &QuorumTally,
+        naive: &NaiveTally<'_>,
+        votes: &mut Vec<(NodeId, ReplicaVote)>,
+        voters: &[NodeId],
+    ) {
         assert_eq!(tally.outcome(), naive.outcome(votes), "{:?} {votes:?}", naive.sets);
-        assert_eq!(tally.is_pending(), tally.outcome() == Outcome::Pending);
-        let (written, durable) = Naive::acks(votes);
+        assert_eq!(tally.is_pending(), tally.outcome() == QuorumOutcome::Pending);
+        let (written, durable) = NaiveTally::acks(votes);
         let known =
-            |acks: BTreeSet<NodeId>| acks.into_iter().filter(|id| *id != STRANGER).count() as u8;
+            |acks: BTreeSet<NodeId>| acks.into_iter().filter(|id| *id != NON_OWNER).count() as u8;
         assert_eq!((tally.acks(), tally.durable_acks()), (known(written), known(durable)));
         if votes.len() == 4 {
             return;
         }
         for &node in voters {
-            for vote in [Vote::Written, Vote::Durable, Vote::Refused] {
+            for vote in [ReplicaVote::Written, ReplicaVote::Durable, ReplicaVote::Refused] {
                 let mut next = tally.clone();
                 let outcome = next.add(node, vote);
                 assert_eq!(outcome, next.outcome());
                 if !tally.is_pending() {
-                    assert_eq!(outcome, tally.outcome(), "what is decided stays decided");
+                    assert_eq!(outcome, tally.outcome(), "a decided outcome must not change");
                 }
                 votes.push((node, vote));
-                go_on(&next, naive, votes, voters);
+                explore(&next, naive, votes, voters);
                 votes.pop();
             }
         }
     }
-    const STRANGER: NodeId = NodeId(9);
+    const NON_OWNER: NodeId = NodeId(9);
     for sets in owner_sets() {
         let mut voters = owners(&sets).all();
         if voters.len() < 3 {
-            voters.push(STRANGER);
+            voters.push(NON_OWNER);
         }
         for needed in 1..=sets[0].len() {
             for durable in 0..=needed {
                 let tally = strict(owners(&sets), needed as u8, durable as u8);
                 assert_eq!(tally.needs().acks, needed as u8);
-                let naive = Naive { sets: &sets, needed, durable };
-                go_on(&tally, &naive, &mut Vec::new(), &voters);
+                let naive = NaiveTally { sets: &sets, needed, durable };
+                explore(&tally, &naive, &mut Vec::new(), &voters);
             }
         }
     }
 }
 
-/// Every order of up to four votes of owners and of their stand-ins, for every need, against the
-/// plainest reading: a seat counts once, its own owner's vote alone counts for pw, and lost means
-/// that no further votes would win.
+/// Tries every sequence of up to four votes from owners and fallbacks. A slot counts once, only the
+/// owner's vote counts for pw, and failure means that no further votes could reach the quorum.
 #[test]
-fn every_order_of_votes_with_stand_ins() {
-    type Votes = Vec<(NodeId, bool, Vote)>;
-    fn won(sets: &[Vec<NodeId>], votes: &Votes, needs: Needs) -> bool {
-        let of = |wanted_stand_in: bool| {
-            let votes = votes.iter().filter(|(_, stand_in, _)| *stand_in == wanted_stand_in);
-            let votes: Vec<(NodeId, Vote)> = votes.map(|(node, _, vote)| (*node, *vote)).collect();
-            Naive::acks(&votes)
+fn tally_with_fallbacks_matches_naive_count_for_every_vote_order() {
+    type SlotVoteList = Vec<(NodeId, bool, ReplicaVote)>;
+    fn won(sets: &[Vec<NodeId>], votes: &SlotVoteList, needs: QuorumRequirements) -> bool {
+        let acks_from = |want_fallback: bool| {
+            let votes = votes.iter().filter(|(_, is_fallback, _)| *is_fallback == want_fallback);
+            let votes: Vec<(NodeId, ReplicaVote)> =
+                votes.map(|(node, _, vote)| (*node, *vote)).collect();
+            NaiveTally::acks(&votes)
         };
-        let ((own, own_durable), (stood_in, stood_in_durable)) = (of(false), of(true));
-        let acks = &own | &stood_in;
-        let durable = &own_durable | &stood_in_durable;
+        let ((own, own_durable), (fallback_acks, fallback_durable)) =
+            (acks_from(false), acks_from(true));
+        let acks = &own | &fallback_acks;
+        let durable = &own_durable | &fallback_durable;
         sets.iter().all(|set| {
             let among = |acked: &BTreeSet<NodeId>, needed: u8| {
                 set.iter().filter(|owner| acked.contains(owner)).count() >= usize::from(needed)
@@ -159,26 +167,31 @@ fn every_order_of_votes_with_stand_ins() {
             among(&acks, needs.acks) && among(&own, needs.owners) && among(&durable, needs.durable)
         })
     }
-    fn go_on(tally: &Tally, sets: &[Vec<NodeId>], votes: &mut Votes, needs: Needs) {
+    fn explore(
+        tally: &QuorumTally,
+        sets: &[Vec<NodeId>],
+        votes: &mut SlotVoteList,
+        needs: QuorumRequirements,
+    ) {
         let all = owners(sets).all();
-        let everybody =
-            all.iter().flat_map(|node| [false, true].map(|by| (*node, by, Vote::Durable)));
-        let best: Votes = votes.iter().copied().chain(everybody).collect();
+        let all_durable =
+            all.iter().flat_map(|node| [false, true].map(|by| (*node, by, ReplicaVote::Durable)));
+        let best: SlotVoteList = votes.iter().copied().chain(all_durable).collect();
         let expected = match (won(sets, votes, needs), won(sets, &best, needs)) {
-            (true, _) => Outcome::Won,
-            (false, true) => Outcome::Pending,
-            (false, false) => Outcome::Lost,
+            (true, _) => QuorumOutcome::Reached,
+            (false, true) => QuorumOutcome::Pending,
+            (false, false) => QuorumOutcome::Failed,
         };
         assert_eq!(tally.outcome(), expected, "{sets:?} {needs:?} {votes:?}");
         if votes.len() == 5 - all.len().min(2) {
-            return; // four votes in one seat, three in more
+            return; // four votes for one slot, three for several
         }
         for &node in &all {
-            for stand_in in [false, true] {
-                for vote in [Vote::Written, Vote::Durable, Vote::Refused] {
+            for is_fallback in [false, true] {
+                for vote in [ReplicaVote::Written, ReplicaVote::Durable, ReplicaVote::Refused] {
                     let mut next = tally.clone();
-                    if stand_in {
-                        next.add_stand_in(node, vote);
+                    if is_fallback {
+                        next.add_fallback(node, vote);
                     } else {
                         next.add(node, vote);
                     }
@@ -186,11 +199,11 @@ fn every_order_of_votes_with_stand_ins() {
                         assert_eq!(
                             next.outcome(),
                             tally.outcome(),
-                            "what is decided stays decided"
+                            "a decided outcome must not change"
                         );
                     }
-                    votes.push((node, stand_in, vote));
-                    go_on(&next, sets, votes, needs);
+                    votes.push((node, is_fallback, vote));
+                    explore(&next, sets, votes, needs);
                     votes.pop();
                 }
             }
@@ -200,36 +213,35 @@ fn every_order_of_votes_with_stand_ins() {
     for sets in sets.map(|sets| sets.iter().map(|set| nodes(set)).collect::<Vec<_>>()) {
         for acks in 1..=sets[0].len() as u8 {
             for (owned, durable) in [(0, 0), (0, acks), (acks, 0), (1, 1)] {
-                let needs = Needs { acks, owners: owned, durable };
-                let tally = Tally::new(owners(&sets), needs, true);
-                go_on(&tally, &sets, &mut Vec::new(), needs);
+                let needs = QuorumRequirements { acks, owners: owned, durable };
+                let tally = QuorumTally::new(owners(&sets), needs, true);
+                explore(&tally, &sets, &mut Vec::new(), needs);
             }
         }
     }
 }
 
-/// In a strict request a stand-in changes nothing, whatever it says.
 #[test]
-fn nobody_stands_in_for_an_owner_in_a_strict_request() {
+fn strict_quorum_ignores_fallback_votes() {
     let set = nodes(&[1, 2, 3]);
-    let mut tally = strict(Owners::One(&set), 2, 2);
+    let mut tally = strict(PartitionOwners::One(&set), 2, 2);
     for owner in &set {
-        tally.add_stand_in(*owner, Vote::Durable);
+        tally.add_fallback(*owner, ReplicaVote::Durable);
     }
-    assert_eq!((tally.outcome(), tally.acks()), (Outcome::Pending, 0));
-    tally.add(NodeId(1), Vote::Refused);
-    assert_eq!(tally.add(NodeId(2), Vote::Refused), Outcome::Lost);
+    assert_eq!((tally.outcome(), tally.acks()), (QuorumOutcome::Pending, 0));
+    tally.add(NodeId(1), ReplicaVote::Refused);
+    assert_eq!(tally.add(NodeId(2), ReplicaVote::Refused), QuorumOutcome::Failed);
 }
 
-/// More acks than owners can never be had: lost before the first vote.
+/// Requiring more acks than there are owners fails before the first vote.
 #[test]
-fn an_impossible_need_is_lost_at_once() {
+fn impossible_quorum_fails_immediately() {
     let set = nodes(&[1, 2]);
-    assert_eq!(strict(Owners::One(&set), 3, 0).outcome(), Outcome::Lost);
-    assert_eq!(strict(Owners::One(&set), 2, 3).outcome(), Outcome::Lost);
+    assert_eq!(strict(PartitionOwners::One(&set), 3, 0).outcome(), QuorumOutcome::Failed);
+    assert_eq!(strict(PartitionOwners::One(&set), 2, 3).outcome(), QuorumOutcome::Failed);
 }
 
-/// All sets of nodes whose answers win `needed` of the first `n` owners.
+/// Returns all node sets that form a quorum of `needed` among the first `n` owners.
 fn winning(sets: &[Vec<NodeId>], n: u8, needed: u8) -> Vec<BTreeSet<NodeId>> {
     let owners = owners(sets).first(n);
     let all = owners.all();
@@ -239,33 +251,36 @@ fn winning(sets: &[Vec<NodeId>], n: u8, needed: u8) -> Vec<BTreeSet<NodeId>> {
         let chosen: BTreeSet<NodeId> = chosen.map(|(_, node)| *node).collect();
         let mut tally = strict(owners, needed, needed);
         for node in &chosen {
-            tally.add(*node, Vote::Durable);
+            tally.add(*node, ReplicaVote::Durable);
         }
-        if tally.outcome() == Outcome::Won {
+        if tally.outcome() == QuorumOutcome::Reached {
             winning.push(chosen);
         }
     }
     winning
 }
 
-fn always_meet(writes: &[BTreeSet<NodeId>], reads: &[BTreeSet<NodeId>]) -> bool {
+fn always_overlap(writes: &[BTreeSet<NodeId>], reads: &[BTreeSet<NodeId>]) -> bool {
     writes.iter().all(|write| reads.iter().all(|read| !write.is_disjoint(read)))
 }
 
-/// Design, section 1: "if w acks came from the first nw owners and r answers from the first nr
-/// owners, and w + r > max(nw, nr), the read sees every write acked before it began". All 371
-/// settings up to N = 5; and where the condition does not hold, some read misses some write, so the
-/// condition asks for nothing needless.
+/// If w acks come from the first nw owners, r responses from the first nr owners, and w + r >
+/// max(nw, nr), a read sees every write acked before it began. Checks for all 371 settings up to N
+/// = 5 that this condition is both sufficient and necessary.
 #[test]
-fn a_read_meets_every_write_if_and_only_if_w_plus_r_is_more_than_both_n() {
+fn quorums_overlap_iff_w_plus_r_exceeds_both_n() {
     let mut settings = 0;
     for replicas in 1..=5_u8 {
         let sets = [(1..=replicas.into()).map(NodeId).collect::<Vec<_>>()];
         for (nw, w) in pairs(replicas) {
             let writes = winning(&sets, nw, w);
             for (nr, r) in pairs(replicas) {
-                let meet = always_meet(&writes, &winning(&sets, nr, r));
-                assert_eq!(meet, w + r > nw.max(nr), "N={replicas} nw={nw} w={w} nr={nr} r={r}");
+                let overlaps = always_overlap(&writes, &winning(&sets, nr, r));
+                assert_eq!(
+                    overlaps,
+                    w + r > nw.max(nr),
+                    "N={replicas} nw={nw} w={w} nr={nr} r={r}"
+                );
                 settings += 1;
             }
         }
@@ -273,11 +288,10 @@ fn a_read_meets_every_write_if_and_only_if_w_plus_r_is_more_than_both_n() {
     assert_eq!(settings, 371);
 }
 
-/// Design, section 1: "the default is sloppy, so the default does not promise this: say strict, or
-/// pr + pw > N". Fallbacks fill every seat they can; what owners are left in common is decided by pr
-/// and pw alone, whatever r and w are.
+/// Fallbacks may fill any slot, so overlap among owners depends only on pr and pw, regardless of r
+/// and w.
 #[test]
-fn a_sloppy_read_meets_every_write_if_and_only_if_pw_plus_pr_is_more_than_n() {
+fn sloppy_quorums_overlap_iff_pw_plus_pr_exceeds_n() {
     let sets = [nodes(&[1, 2, 3])];
     let winning = |needed: u8, owned: u8| -> Vec<BTreeSet<NodeId>> {
         let all = owners(&sets).all();
@@ -286,31 +300,30 @@ fn a_sloppy_read_meets_every_write_if_and_only_if_pw_plus_pr_is_more_than_n() {
             chosen.map(|(_, node)| *node).collect::<BTreeSet<NodeId>>()
         });
         let wins = |chosen: &BTreeSet<NodeId>| {
-            let needs = Needs { acks: needed, owners: owned, durable: 0 };
-            let mut tally = Tally::new(owners(&sets), needs, true);
+            let needs = QuorumRequirements { acks: needed, owners: owned, durable: 0 };
+            let mut tally = QuorumTally::new(owners(&sets), needs, true);
             for owner in &all {
-                tally.add_stand_in(*owner, Vote::Durable);
+                tally.add_fallback(*owner, ReplicaVote::Durable);
             }
             for owner in chosen {
-                tally.add(*owner, Vote::Durable);
+                tally.add(*owner, ReplicaVote::Durable);
             }
-            tally.outcome() == Outcome::Won
+            tally.outcome() == QuorumOutcome::Reached
         };
         choices.filter(wins).collect()
     };
     for (w, r) in pairs(3).flat_map(|(_, w)| (1..=3).map(move |r| (w, r))) {
         for (pw, pr) in (0..=w).flat_map(|pw| (0..=r).map(move |pr| (pw, pr))) {
-            let meet = always_meet(&winning(w, pw), &winning(r, pr));
-            assert_eq!(meet, pw + pr > 3, "w={w} r={r} pw={pw} pr={pr}");
+            let overlaps = always_overlap(&winning(w, pw), &winning(r, pr));
+            assert_eq!(overlaps, pw + pr > 3, "w={w} r={r} pw={pw} pr={pr}");
         }
     }
 }
 
-/// "... also while partitions move." A write before, during or after the joint stage and a read in
-/// the same stage or the next one meet, for one owner replaced, all replaced, and two that changed
-/// places.
+/// A write before, during or after the joint stage overlaps a read in the same or an adjacent
+/// stage, whether one owner is replaced, all are replaced, or two swap slots.
 #[test]
-fn a_read_meets_every_write_while_a_partition_moves() {
+fn quorums_overlap_while_a_partition_moves() {
     for (old, new) in [
         (vec![1], vec![2]),
         (vec![1, 2], vec![3, 2]),
@@ -333,25 +346,25 @@ fn a_read_meets_every_write_while_a_partition_moves() {
                     [&before[..], &joint, &after].map(|sets| winning(sets, nw, w));
                 let [read_before, read_joint, read_after] =
                     [&before[..], &joint, &after].map(|sets| winning(sets, nr, r));
-                assert!(always_meet(&write_before, &read_joint));
-                assert!(always_meet(&write_joint, &read_before));
-                assert!(always_meet(&write_joint, &read_joint));
-                assert!(always_meet(&write_joint, &read_after));
-                assert!(always_meet(&write_after, &read_joint));
-                // They meet in each of the two sets, not just somewhere.
+                assert!(always_overlap(&write_before, &read_joint));
+                assert!(always_overlap(&write_joint, &read_before));
+                assert!(always_overlap(&write_joint, &read_joint));
+                assert!(always_overlap(&write_joint, &read_after));
+                assert!(always_overlap(&write_after, &read_joint));
+                // They overlap within each of the two sets.
                 for set in [&old, &new] {
                     let within = |sets: &[BTreeSet<NodeId>], n: u8| -> Vec<BTreeSet<NodeId>> {
                         let first: BTreeSet<NodeId> = set.iter().take(n.into()).copied().collect();
                         sets.iter().map(|nodes| nodes & &first).collect()
                     };
-                    assert!(always_meet(&within(&write_joint, nw), &within(&read_joint, nr)));
+                    assert!(always_overlap(&within(&write_joint, nw), &within(&read_joint, nr)));
                 }
             }
         }
     }
 }
 
-/// Every n up to `replicas` with every number of answers among n.
+/// Returns every n up to `replicas`, paired with every quorum size up to n.
 fn pairs(replicas: u8) -> impl Iterator<Item = (u8, u8)> {
     (1..=replicas).flat_map(|n| (1..=n).map(move |needed| (n, needed)))
 }

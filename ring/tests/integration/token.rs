@@ -2,8 +2,8 @@
 
 use atoll_ring::{Partitions, Token};
 
-/// A power of two up to 65,536 is accepted and every token falls into the partition whose range
-/// holds it.
+/// Every power of two up to 65,536 is accepted, and each token maps to the partition that contains
+/// it.
 #[test]
 fn partitions_cut_the_ring_into_equal_parts() {
     for bits in 0..=16 {
@@ -11,18 +11,17 @@ fn partitions_cut_the_ring_into_equal_parts() {
         assert_eq!(partitions.all().count(), partitions.count() as usize);
         for partition in partitions.all() {
             let start = partitions.start(partition);
-            assert_eq!(partitions.of(start), partition);
+            assert_eq!(partitions.for_token(start), partition);
             let before = Token(start.0.wrapping_sub(1));
             let last = partitions.count() - 1;
             let expected = if start.0 == 0 { last } else { u32::from(partition.0) - 1 };
-            assert_eq!(u32::from(partitions.of(before).0), expected);
+            assert_eq!(u32::from(partitions.for_token(before).0), expected);
         }
     }
 }
 
-/// Anything else is refused, naming the rule, also when it comes out of a document.
 #[test]
-fn other_counts_are_refused() {
+fn invalid_partition_counts_are_rejected() {
     for count in [0, 3, 1000, 65_537, 1 << 17, u32::MAX] {
         let error = Partitions::new(count).unwrap_err();
         assert!(error.to_string().contains("power of two"), "{error}");

@@ -1,12 +1,13 @@
-//! Tolerances and promises, as a table and against a second implementation that tries every case.
+//! Checks tolerances and guarantees against known values and a brute-force implementation.
 
 use atoll_ring::{
-    Because, Consistency, Level, Loss, Needs, NodeId, Outcome, Owners, Quorum, QuorumRequest,
-    Tally, Tolerance, Vote, when_enough,
+    Consistency, ConsistencyLevel, EventualReason, LossTolerance, NodeId, PartitionOwners, Quorum,
+    QuorumOutcome, QuorumRequest, QuorumRequirements, QuorumTally, ReplicaVote, Tolerance,
+    quorum_time,
 };
 
 #[derive(Clone, Copy)]
-struct With {
+struct QuorumSettings {
     n: u8,
     r: u8,
     w: u8,
@@ -16,13 +17,14 @@ struct With {
     sloppy: bool,
 }
 
-const STRICT: With = With { n: 3, r: 2, w: 2, pr: 0, pw: 0, dw: 2, sloppy: false };
-const SLOPPY: With = With { sloppy: true, ..STRICT };
+const STRICT: QuorumSettings =
+    QuorumSettings { n: 3, r: 2, w: 2, pr: 0, pw: 0, dw: 2, sloppy: false };
+const SLOPPY: QuorumSettings = QuorumSettings { sloppy: true, ..STRICT };
 
-impl With {
+impl QuorumSettings {
     fn quorum(self) -> Option<Quorum> {
-        let count = |count| Some(Level::Count(count));
-        let With { n, r, w, pr, pw, dw, sloppy } = self;
+        let count = |count| Some(ConsistencyLevel::Count(count));
+        let QuorumSettings { n, r, w, pr, pw, dw, sloppy } = self;
         let request = QuorumRequest {
             n: Some(n),
             r: count(r),
@@ -40,16 +42,17 @@ fn nodes(ids: &[u32]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
-/// What `atoll explain` says of the settings that people use, with N = 3 and five nodes.
+/// Checks the values that `atoll explain` reports for common settings, with N = 3 and five nodes.
 #[test]
-fn tolerances_of_the_usual_settings() {
-    let check = |with: With, down: &[u32], read, write, running, without_power| {
+fn common_settings_have_the_expected_tolerance() {
+    let check = |config: QuorumSettings, down: &[u32], read, write, running, after_power_loss| {
         let (owners, down) = (nodes(&[1, 2, 3]), nodes(down));
         let fallbacks = nodes(&[4, 5]).iter().filter(|node| !down.contains(node)).count();
-        let quorum = with.quorum().expect("a quorum");
+        let quorum = config.quorum().expect("a quorum");
         let is_down = |node: NodeId| down.contains(&node);
-        let found = Tolerance::of(Owners::One(&owners), &quorum, fallbacks, is_down);
-        let loss = Loss { running, without_power };
+        let found =
+            Tolerance::for_owners(PartitionOwners::One(&owners), &quorum, fallbacks, is_down);
+        let loss = LossTolerance { running, after_power_loss };
         assert_eq!(found, Tolerance { read, write, loss }, "{quorum:?} without {down:?}");
     };
     check(STRICT, &[], Some(1), Some(1), 1, Some(1));
@@ -60,24 +63,29 @@ fn tolerances_of_the_usual_settings() {
     check(SLOPPY, &[1, 2, 3], None, Some(0), 1, Some(1));
     check(SLOPPY, &[1, 2, 4], None, Some(0), 1, Some(1));
     check(SLOPPY, &[1, 2, 4, 5], None, None, 1, Some(1));
-    check(With { pw: 1, ..SLOPPY }, &[], Some(1), Some(2), 1, Some(1));
-    check(With { r: 1, w: 3, dw: 3, ..STRICT }, &[], Some(2), Some(0), 2, Some(2));
-    check(With { r: 3, w: 1, dw: 1, ..STRICT }, &[], Some(0), Some(2), 0, Some(0));
-    check(With { dw: 0, ..STRICT }, &[], Some(1), Some(1), 1, None);
-    check(With { dw: 1, ..SLOPPY }, &[], Some(1), Some(3), 1, Some(0));
-    check(With { w: 3, dw: 3, ..SLOPPY }, &[], Some(1), Some(2), 2, Some(2));
+    check(QuorumSettings { pw: 1, ..SLOPPY }, &[], Some(1), Some(2), 1, Some(1));
+    check(QuorumSettings { r: 1, w: 3, dw: 3, ..STRICT }, &[], Some(2), Some(0), 2, Some(2));
+    check(QuorumSettings { r: 3, w: 1, dw: 1, ..STRICT }, &[], Some(0), Some(2), 0, Some(0));
+    check(QuorumSettings { dw: 0, ..STRICT }, &[], Some(1), Some(1), 1, None);
+    check(QuorumSettings { dw: 1, ..SLOPPY }, &[], Some(1), Some(3), 1, Some(0));
+    check(QuorumSettings { w: 3, dw: 3, ..SLOPPY }, &[], Some(1), Some(2), 2, Some(2));
 }
 
-/// While a partition moves both owner sets must have enough, and more nodes hold what was acknowledged if few owners stay.
+/// Both owner sets need a quorum. If they share few owners, more nodes hold each acknowledged
+/// write.
 #[test]
-fn tolerances_while_a_partition_moves() {
+fn tolerance_accounts_for_both_owner_sets_during_a_move() {
     let check = |new: &[u32], down: &[u32], read, write, running| {
         let (old, new, down) = (nodes(&[1, 2, 3]), nodes(new), nodes(down));
         let quorum = STRICT.quorum().expect("a quorum");
-        let owners = Owners::Joint { old: &old, new: &new };
-        let found = Tolerance::of(owners, &quorum, 0, |node| down.contains(&node));
+        let owners = PartitionOwners::Joint { old: &old, new: &new };
+        let found = Tolerance::for_owners(owners, &quorum, 0, |node| down.contains(&node));
         assert_eq!((found.read, found.write), (read, write), "{new:?} without {down:?}");
-        assert_eq!(found.loss, Loss { running, without_power: Some(running) }, "{new:?}");
+        assert_eq!(
+            found.loss,
+            LossTolerance { running, after_power_loss: Some(running) },
+            "{new:?}"
+        );
     };
     check(&[1, 2, 4], &[], Some(1), Some(1), 1);
     check(&[1, 2, 4], &[4], Some(0), Some(0), 1);
@@ -88,10 +96,10 @@ fn tolerances_while_a_partition_moves() {
     check(&[4, 5, 6], &[], Some(1), Some(1), 3);
 }
 
-/// Every setting up to four owners, one set or two, each node up or down, up to three fallbacks: the numbers are those that
-/// come out if every set of nodes fails in turn and the votes are counted.
+/// Compares with simulating every set of failures, for all settings with up to four owners, one or
+/// two owner sets, and up to two fallbacks.
 #[test]
-fn agrees_with_trying_every_failure() {
+fn tolerance_matches_brute_force() {
     let sets: [(&[u32], Option<&[u32]>); 7] = [
         (&[1], None),
         (&[1, 2], None),
@@ -105,35 +113,37 @@ fn agrees_with_trying_every_failure() {
     for (old, new) in sets {
         let (old, new) = (nodes(old), new.map(nodes));
         let owners = match &new {
-            None => Owners::One(&old),
-            Some(new) => Owners::Joint { old: &old, new },
+            None => PartitionOwners::One(&old),
+            Some(new) => PartitionOwners::Joint { old: &old, new },
         };
-        let n = u8::try_from(old.len()).expect("few");
+        let n = u8::try_from(old.len()).expect("fits in u8");
         for quorum in quorums(n) {
             for fallbacks in 0..=2_u32 {
-                for away in subsets(&owners.all()) {
+                for down in subsets(&owners.all()) {
                     let spare: Vec<NodeId> = (0..fallbacks).map(|at| NodeId(10 + at)).collect();
-                    let found =
-                        Tolerance::of(owners, &quorum, spare.len(), |node| away.contains(&node));
-                    let slow = by_trying(owners, &quorum, &spare, &away);
+                    let found = Tolerance::for_owners(owners, &quorum, spare.len(), |node| {
+                        down.contains(&node)
+                    });
+                    let slow = brute_force_tolerance(owners, &quorum, &spare, &down);
                     assert_eq!(
                         (found.read, found.write),
                         slow,
-                        "{quorum:?} of {owners:?}, {fallbacks} fallbacks, without {away:?}"
+                        "{quorum:?} of {owners:?}, {fallbacks} fallbacks, without {down:?}"
                     );
                     tried += 1;
                 }
             }
-            let found = Tolerance::of(owners, &quorum, 0, |_| false).loss;
+            let found = Tolerance::for_owners(owners, &quorum, 0, |_| false).loss;
             assert_eq!(found.running, fewest_holders(owners, quorum.w()) - 1, "{quorum:?}");
-            let without_power = (quorum.dw() > 0).then(|| fewest_holders(owners, quorum.dw()) - 1);
-            assert_eq!(found.without_power, without_power, "{quorum:?} {owners:?}");
+            let after_power_loss =
+                (quorum.dw() > 0).then(|| fewest_holders(owners, quorum.dw()) - 1);
+            assert_eq!(found.after_power_loss, after_power_loss, "{quorum:?} {owners:?}");
         }
     }
     assert!(tried > 20_000, "{tried} cases");
 }
 
-/// All settings with r, w, pw and dw from their ranges; pr changes nothing here.
+/// Returns settings for a range of r, w, pw and dw. pr does not affect the result.
 fn quorums(n: u8) -> Vec<Quorum> {
     let mut all = Vec::new();
     for r in 1..=n {
@@ -141,7 +151,7 @@ fn quorums(n: u8) -> Vec<Quorum> {
             for dw in [0, 1, w] {
                 for pw in [0, 1, w] {
                     for sloppy in [false, true] {
-                        all.extend(With { n, r, w, pr: 0, pw, dw, sloppy }.quorum());
+                        all.extend(QuorumSettings { n, r, w, pr: 0, pw, dw, sloppy }.quorum());
                     }
                 }
             }
@@ -152,33 +162,34 @@ fn quorums(n: u8) -> Vec<Quorum> {
     all
 }
 
-fn subsets(of: &[NodeId]) -> Vec<Vec<NodeId>> {
+fn subsets(items: &[NodeId]) -> Vec<Vec<NodeId>> {
     let pick =
-        |mask: u32| (0..of.len()).filter(|at| mask >> at & 1 == 1).map(|at| of[at]).collect();
-    (0..1_u32 << of.len()).map(pick).collect()
+        |mask: u32| (0..items.len()).filter(|at| mask >> at & 1 == 1).map(|at| items[at]).collect();
+    (0..1_u32 << items.len()).map(pick).collect()
 }
 
-/// The most nodes of which any so many may fail in addition, for a read and for a write.
-fn by_trying(
-    owners: Owners<'_>,
+/// Returns the number of additional arbitrary failures that reads and writes tolerate.
+fn brute_force_tolerance(
+    owners: PartitionOwners<'_>,
     quorum: &Quorum,
     spare: &[NodeId],
-    away: &[NodeId],
+    down: &[NodeId],
 ) -> (Option<u8>, Option<u8>) {
-    let there: Vec<NodeId> = owners
+    let reachable: Vec<NodeId> = owners
         .all()
         .into_iter()
         .chain(spare.to_vec())
-        .filter(|node| !away.contains(node))
+        .filter(|node| !down.contains(node))
         .collect();
     let most = |answered: &dyn Fn(&[NodeId]) -> bool| {
         let mut bound = None;
-        for count in 0..=there.len() {
-            let all =
-                subsets(&there).into_iter().filter(|failed| failed.len() == count).all(|failed| {
-                    let gone: Vec<NodeId> = away.iter().chain(&failed).copied().collect();
+        for count in 0..=reachable.len() {
+            let all = subsets(&reachable).into_iter().filter(|failed| failed.len() == count).all(
+                |failed| {
+                    let gone: Vec<NodeId> = down.iter().chain(&failed).copied().collect();
                     answered(&gone)
-                });
+                },
+            );
             if !all {
                 break;
             }
@@ -186,93 +197,104 @@ fn by_trying(
         }
         bound
     };
-    // of a fallback nothing is certain in a read
-    let read = most(&|gone| is_won(owners, quorum.of_read(), false, &[], gone));
-    let write = most(&|gone| is_won(owners, quorum.of_write(), quorum.sloppy(), spare, gone));
+    // A fallback's read response guarantees nothing.
+    let read = most(&|gone| is_won(owners, quorum.read_requirements(), false, &[], gone));
+    let write =
+        most(&|gone| is_won(owners, quorum.write_requirements(), quorum.sloppy(), spare, gone));
     (read, write)
 }
 
-/// Whether the vote is won by whoever is not gone, whichever seats of those who are gone the fallbacks take.
+/// Returns true if the surviving nodes reach the quorum, whichever vacant slots the fallbacks fill.
 fn is_won(
-    owners: Owners<'_>,
-    needs: Needs,
+    owners: PartitionOwners<'_>,
+    needs: QuorumRequirements,
     sloppy: bool,
     spare: &[NodeId],
     gone: &[NodeId],
 ) -> bool {
-    let (empty, there): (Vec<NodeId>, Vec<NodeId>) =
+    let (empty, reachable): (Vec<NodeId>, Vec<NodeId>) =
         owners.all().into_iter().partition(|owner| gone.contains(owner));
     let spare = spare.iter().filter(|node| !gone.contains(node)).count();
     let taken = if sloppy { spare.min(empty.len()) } else { 0 };
-    subsets(&empty).into_iter().filter(|seats| seats.len() == taken).all(|seats| {
-        let mut tally = Tally::new(owners, needs, sloppy);
-        for owner in &there {
-            tally.add(*owner, Vote::Durable);
+    subsets(&empty).into_iter().filter(|slots| slots.len() == taken).all(|slots| {
+        let mut tally = QuorumTally::new(owners, needs, sloppy);
+        for owner in &reachable {
+            tally.add(*owner, ReplicaVote::Durable);
         }
-        for owner in seats {
-            tally.add_stand_in(owner, Vote::Durable);
+        for owner in slots {
+            tally.add_fallback(owner, ReplicaVote::Durable);
         }
-        tally.outcome() == Outcome::Won
+        tally.outcome() == QuorumOutcome::Reached
     })
 }
 
-/// The fewest nodes with which a vote for so many seats is won.
-fn fewest_holders(owners: Owners<'_>, needed: u8) -> u8 {
-    let needs = Needs { acks: needed, owners: 0, durable: needed };
+/// Returns the size of the smallest node set that forms a quorum of `needed`.
+fn fewest_holders(owners: PartitionOwners<'_>, needed: u8) -> u8 {
+    let needs = QuorumRequirements { acks: needed, owners: 0, durable: needed };
     let winning = subsets(&owners.all()).into_iter().filter(|voters| {
-        let mut tally = Tally::new(owners, needs, false);
+        let mut tally = QuorumTally::new(owners, needs, false);
         for owner in voters {
-            tally.add(*owner, Vote::Durable);
+            tally.add(*owner, ReplicaVote::Durable);
         }
-        tally.outcome() == Outcome::Won
+        tally.outcome() == QuorumOutcome::Reached
     });
-    let fewest = winning.map(|voters| voters.len()).min().expect("all of them win");
-    u8::try_from(fewest).expect("few")
+    let fewest = winning.map(|voters| voters.len()).min().expect("all owners form a quorum");
+    u8::try_from(fewest).expect("fits in u8")
 }
 
-/// The words and the reason.
 #[test]
-fn consistency_of_the_usual_settings() {
-    let check = |read: With, write: With, expected: Consistency, why: &str| {
-        let found =
-            Consistency::of(&read.quorum().expect("a quorum"), &write.quorum().expect("a quorum"));
-        assert_eq!(found, expected);
-        assert!(found.to_string().contains(why), "{found}");
+fn common_settings_have_the_expected_consistency() {
+    let check =
+        |read: QuorumSettings, write: QuorumSettings, expected: Consistency, explanation: &str| {
+            let found = Consistency::for_quorums(
+                &read.quorum().expect("a quorum"),
+                &write.quorum().expect("a quorum"),
+            );
+            assert_eq!(found, expected);
+            assert!(found.to_string().contains(explanation), "{found}");
+        };
+    let strict = |r, w, after_power_loss| Consistency::Strict { r, w, n: 3, after_power_loss };
+    let both = |config: QuorumSettings, expected, explanation: &str| {
+        check(config, config, expected, explanation)
     };
-    let strict = |r, w, without_power| Consistency::Strict { r, w, n: 3, without_power };
-    let both = |with: With, expected, why: &str| check(with, with, expected, why);
     both(STRICT, strict(2, 2, true), "2 + 2 > 3");
-    both(SLOPPY, Consistency::Eventual(Because::FallbacksCount { pr: 0, pw: 0, n: 3 }), "--strict");
-    both(With { pr: 2, pw: 2, ..SLOPPY }, strict(2, 2, true), "2 + 2 > 3");
     both(
-        With { r: 1, w: 1, dw: 1, ..STRICT },
-        Consistency::Eventual(Because::TooFew { r: 1, w: 1, n: 3 }),
+        SLOPPY,
+        Consistency::Eventual(EventualReason::FallbacksCount { pr: 0, pw: 0, n: 3 }),
+        "--strict",
+    );
+    both(QuorumSettings { pr: 2, pw: 2, ..SLOPPY }, strict(2, 2, true), "2 + 2 > 3");
+    both(
+        QuorumSettings { r: 1, w: 1, dw: 1, ..STRICT },
+        Consistency::Eventual(EventualReason::TooFew { r: 1, w: 1, n: 3 }),
         "1 + 1 is not above n = 3",
     );
-    both(With { dw: 1, ..STRICT }, strict(2, 2, false), "power failure");
-    both(With { dw: 0, r: 3, ..STRICT }, strict(3, 2, false), "power failure");
-    both(With { r: 3, w: 2, dw: 1, ..STRICT }, strict(3, 2, true), "3 + 2 > 3");
-    let smaller = With { n: 2, ..STRICT };
+    both(QuorumSettings { dw: 1, ..STRICT }, strict(2, 2, false), "power failure");
+    both(QuorumSettings { dw: 0, r: 3, ..STRICT }, strict(3, 2, false), "power failure");
+    both(QuorumSettings { r: 3, w: 2, dw: 1, ..STRICT }, strict(3, 2, true), "3 + 2 > 3");
+    let smaller = QuorumSettings { n: 2, ..STRICT };
     check(smaller, STRICT, strict(2, 2, true), "2 + 2 > 3");
     check(
         smaller,
-        With { w: 1, dw: 1, ..STRICT },
-        Consistency::Eventual(Because::TooFew { r: 2, w: 1, n: 3 }),
+        QuorumSettings { w: 1, dw: 1, ..STRICT },
+        Consistency::Eventual(EventualReason::TooFew { r: 2, w: 1, n: 3 }),
         "2 + 1 is not above n = 3",
     );
 }
 
-/// Every pair of settings of a reader and a writer: strict exactly if any owners that may have answered and any that may
-/// have acknowledged meet, and the same for what is left after a power failure.
+/// For every pair of read and write settings, the result is strict exactly if all possible quorums
+/// share an owner. The same is checked for the copies that survive a power failure.
 #[test]
-fn consistency_agrees_with_trying_every_answer() {
+fn consistency_matches_brute_force() {
     for (nr, nw) in [(1, 1), (2, 2), (3, 3), (4, 4), (2, 3), (3, 2), (2, 4)] {
-        let reads: Vec<With> = settings(nr).into_iter().filter(|with| with.w == 1).collect();
-        let writes: Vec<With> = settings(nw).into_iter().filter(|with| with.r == 1).collect();
+        let reads: Vec<QuorumSettings> =
+            settings(nr).into_iter().filter(|config| config.w == 1).collect();
+        let writes: Vec<QuorumSettings> =
+            settings(nw).into_iter().filter(|config| config.r == 1).collect();
         for read in &reads {
             for write in &writes {
                 let (Some(read), Some(write)) = (read.quorum(), write.quorum()) else { continue };
-                let found = Consistency::of(&read, &write);
+                let found = Consistency::for_quorums(&read, &write);
                 let owners = nodes(&[1, 2, 3, 4]);
                 let answers = subsets(&owners[..usize::from(nr)]);
                 let answers = answers.into_iter().filter(|set| set.len() >= usize::from(read.pr()));
@@ -280,7 +302,7 @@ fn consistency_agrees_with_trying_every_answer() {
                 let meets = |held: &[NodeId]| {
                     answers.iter().all(|read| read.iter().any(|node| held.contains(node)))
                 };
-                // w acknowledgements, as many of owners as must be; the other seats are filled by fallbacks
+                // Of the w acks, the minimum come from owners and the rest from fallbacks.
                 let acked = subsets(&owners[..usize::from(nw)])
                     .into_iter()
                     .filter(|set| set.len() == usize::from(write.pw()));
@@ -294,9 +316,9 @@ fn consistency_agrees_with_trying_every_answer() {
                     .filter(|held| held.len() == left)
                     .all(|held| meets(&held));
                 match found {
-                    Consistency::Strict { without_power, .. } => {
+                    Consistency::Strict { after_power_loss, .. } => {
                         assert!(strict, "{read:?} {write:?}");
-                        assert_eq!(without_power, after, "{read:?} {write:?}");
+                        assert_eq!(after_power_loss, after, "{read:?} {write:?}");
                     }
                     Consistency::Eventual(_) => assert!(!strict, "{read:?} {write:?}"),
                 }
@@ -305,7 +327,7 @@ fn consistency_agrees_with_trying_every_answer() {
     }
 }
 
-fn settings(n: u8) -> Vec<With> {
+fn settings(n: u8) -> Vec<QuorumSettings> {
     let mut all = Vec::new();
     for r in 1..=n {
         for w in 1..=n {
@@ -313,7 +335,7 @@ fn settings(n: u8) -> Vec<With> {
                 for pw in 0..=w {
                     for dw in 0..=w {
                         for sloppy in [false, true] {
-                            all.push(With { n, r, w, pr, pw, dw, sloppy });
+                            all.push(QuorumSettings { n, r, w, pr, pw, dw, sloppy });
                         }
                     }
                 }
@@ -323,17 +345,16 @@ fn settings(n: u8) -> Vec<With> {
     all
 }
 
-/// The time of a quorum is that of its slowest needed member, in the slower one of two sets.
 #[test]
-fn a_quorum_is_there_when_its_last_member_is() {
+fn quorum_time_is_that_of_the_slowest_required_owner() {
     let time = |node: NodeId| match node.0 {
         9 => None,
         id => Some(id * 10),
     };
     let (old, new) = (nodes(&[3, 1, 2]), nodes(&[1, 4, 9]));
-    assert_eq!(when_enough(Owners::One(&old), 1, time), Some(10));
-    assert_eq!(when_enough(Owners::One(&old), 3, time), Some(30));
-    assert_eq!(when_enough(Owners::One(&old), 4, time), None);
-    assert_eq!(when_enough(Owners::Joint { old: &old, new: &new }, 2, time), Some(40));
-    assert_eq!(when_enough(Owners::Joint { old: &old, new: &new }, 3, time), None);
+    assert_eq!(quorum_time(PartitionOwners::One(&old), 1, time), Some(10));
+    assert_eq!(quorum_time(PartitionOwners::One(&old), 3, time), Some(30));
+    assert_eq!(quorum_time(PartitionOwners::One(&old), 4, time), None);
+    assert_eq!(quorum_time(PartitionOwners::Joint { old: &old, new: &new }, 2, time), Some(40));
+    assert_eq!(quorum_time(PartitionOwners::Joint { old: &old, new: &new }, 3, time), None);
 }

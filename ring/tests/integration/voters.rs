@@ -1,7 +1,8 @@
-//! Who votes: an odd number, over the zones, as steady as possible.
+//! Tests of Raft voter selection.
 
 use atoll_ring::{
-    ClusterId, Entry, Epoch, Member, MemberState, NodeId, Partitions, Plan, View, Wish, voters,
+    ClusterId, Epoch, Member, MemberState, MembershipEntry, NodeId, Partitions, RebalancePlan,
+    TopologyChange, View, voters,
 };
 
 fn view(zones: &[&str]) -> View {
@@ -21,9 +22,9 @@ fn ids(numbers: &[u32]) -> Vec<NodeId> {
     numbers.iter().copied().map(NodeId).collect()
 }
 
-/// Nobody is exchanged as long as all are fit, and a new cluster already has the voters it should have.
+/// A new cluster already has the desired voters.
 #[test]
-fn the_first_voters_stay() {
+fn initial_voters_are_retained_while_healthy() {
     for count in 1..12 {
         let view = view(&vec!["a"; count]);
         assert_eq!(voters(&view, |_| true), view.voters(), "{count} members");
@@ -35,28 +36,27 @@ fn the_first_voters_stay() {
     assert_eq!(spread.voters(), ids(&[1, 2, 4, 5, 6]), "two of a, two of b, one of c");
 }
 
-/// Whoever is not fit is replaced by somebody of the same zone if there is one; everybody else stays.
+/// The replacement comes from the same zone if possible.
 #[test]
-fn only_the_unfit_are_replaced() {
+fn only_unhealthy_voters_are_replaced() {
     let view = view(&["a", "a", "b", "b", "c", "c", "c"]);
     assert_eq!(view.voters(), ids(&[1, 2, 3, 4, 5]));
     assert_eq!(voters(&view, |node| node != NodeId(5)), ids(&[1, 2, 3, 4, 6]));
     assert_eq!(voters(&view, |node| node != NodeId(1)), ids(&[2, 3, 4, 5, 6]));
 }
 
-/// The unfit vote if there is nobody else: fewer voters would be a smaller majority of fewer disks.
+/// Dropping them instead would store the log on fewer disks.
 #[test]
-fn the_unfit_are_better_than_nobody() {
+fn unhealthy_voters_are_retained_without_alternatives() {
     let view = view(&["a", "a", "a"]);
     assert_eq!(voters(&view, |node| node == NodeId(2)), ids(&[1, 2, 3]));
 }
 
-/// Whoever leaves does not vote.
 #[test]
-fn the_leaving_do_not_vote() {
+fn leaving_member_is_not_selected_as_voter() {
     let view = view(&["a", "a", "a", "a"]);
-    let wish = Wish::Leave { node: NodeId(2) };
-    let command = Plan::of(&view, &wish).unwrap().command();
-    let next = view.apply(&Entry { epoch: Epoch(2), at_ms: 0, command }).unwrap();
+    let change = TopologyChange::Leave { node: NodeId(2) };
+    let command = RebalancePlan::new(&view, &change).unwrap().command();
+    let next = view.apply(&MembershipEntry { epoch: Epoch(2), at_ms: 0, command }).unwrap();
     assert_eq!(voters(&next, |_| true), ids(&[1, 3, 4]));
 }

@@ -1,45 +1,49 @@
-//! Histories as files: one JSON object per line. Errors name the line.
+//! Reads and writes history files, which have one JSON object per line.
 
 use std::io::{self, BufRead, Write};
 
-use crate::{Nonsense, history::Event};
+use crate::{InvalidHistory, history::HistoryEvent};
 
-/// A line of a history that cannot be read.
+/// An error from reading one line of a history.
 #[derive(Debug, thiserror::Error)]
-pub enum BadLine {
-    /// The file itself cannot be read on.
-    #[error("line {line} cannot be read: {why}")]
+pub enum HistoryLineError {
+    /// An I/O error.
+    #[error("cannot read line {line}: {reason}")]
     Unreadable {
-        /// Which line, from 1.
+        /// The line number, starting at 1.
         line: u64,
-        /// What the system said.
-        why: io::Error,
+        /// The cause.
+        reason: io::Error,
     },
-    /// It is no event of a history.
-    #[error("line {line} is no event of a history: {why}")]
-    NoEvent {
-        /// Which line, from 1.
+    /// The line is not a valid event.
+    #[error("line {line} is not a valid history event: {reason}")]
+    Malformed {
+        /// The line number, starting at 1.
         line: u64,
-        /// What is wrong with it.
-        why: serde_json::Error,
+        /// The parse error.
+        reason: serde_json::Error,
     },
-    /// It cannot follow the lines before it.
-    #[error("line {line}: {why}")]
-    Nonsense {
-        /// Which line, from 1.
+    /// The event is inconsistent with the preceding events.
+    #[error("line {line}: {reason}")]
+    Invalid {
+        /// The line number, starting at 1.
         line: u64,
-        /// What is wrong with it.
-        why: Nonsense,
+        /// The inconsistency.
+        reason: InvalidHistory,
     },
 }
 
-/// The events of a history, one per line. Empty lines are skipped; nothing follows the first error.
-pub fn read_history(lines: impl BufRead) -> impl Iterator<Item = Result<Event, BadLine>> {
+/// Reads the events of a history, one per line. Skips empty lines and stops after the first error.
+pub fn read_history(
+    lines: impl BufRead,
+) -> impl Iterator<Item = Result<HistoryEvent, HistoryLineError>> {
     numbered(lines).map(|event| event.map(|(_, event)| event))
 }
 
-/// The same, each with the number of its line.
-pub(crate) fn numbered(lines: impl BufRead) -> impl Iterator<Item = Result<(u64, Event), BadLine>> {
+/// Like [`read_history`], but also returns the line numbers.
+pub(crate) fn numbered(
+    lines: impl BufRead,
+) -> impl Iterator<Item = Result<(u64, HistoryEvent), HistoryLineError>> {
     let mut is_over = false;
     lines.lines().zip(1..).filter_map(move |(text, line)| {
         if is_over {
@@ -49,9 +53,9 @@ pub(crate) fn numbered(lines: impl BufRead) -> impl Iterator<Item = Result<(u64,
             Ok(text) if text.trim().is_empty() => return None,
             Ok(text) => match serde_json::from_str(&text) {
                 Ok(event) => Ok((line, event)),
-                Err(why) => Err(BadLine::NoEvent { line, why }),
+                Err(reason) => Err(HistoryLineError::Malformed { line, reason }),
             },
-            Err(why) => Err(BadLine::Unreadable { line, why }),
+            Err(reason) => Err(HistoryLineError::Unreadable { line, reason }),
         };
         is_over = event.is_err();
         Some(event)
@@ -59,7 +63,7 @@ pub(crate) fn numbered(lines: impl BufRead) -> impl Iterator<Item = Result<(u64,
 }
 
 /// Writes one event as one line.
-pub fn write_event(to: &mut impl Write, event: &Event) -> io::Result<()> {
+pub fn write_event(to: &mut impl Write, event: &HistoryEvent) -> io::Result<()> {
     serde_json::to_writer(&mut *to, event)?;
     to.write_all(b"\n")
 }

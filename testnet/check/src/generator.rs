@@ -1,44 +1,45 @@
-//! The generator of changes: what clients ask of counters, sets, flags, maxima, lww values, and maps of all these.
+//! Generates random operations on counters, sets, flags, maxima, LWW values and maps.
 //!
-//! The simulator and the torture load draw their changes here, each with random numbers of its own. The same numbers give the
-//! same changes, so a seed stays the same run for as long as nothing here draws more, less, or in another order.
+//! The simulator and the torture workload use it with their own RNGs. A seed reproduces a run only
+//! as long as the number and order of random draws here do not change.
 
 pub mod strong;
 
 use std::collections::BTreeMap;
 
-use atoll_antientropy::{Field, FieldChange, Increment, Kind, Operation};
+use atoll_antientropy::{FieldChange, Increment, Kind, MapField, Operation};
 use bytes::Bytes;
 
 use crate::Op;
 
-/// A client that changes values.
-pub trait Client {
-    /// An element of a set is fought over for so many operations of the run, and then left as it is.
-    const ELEMENTS_LAST: u64;
+/// A workload client, which supplies randomness and values to the generator.
+pub trait WorkloadClient {
+    /// The number of operations for which a set element is contended before it is left unchanged.
+    const ELEMENT_LIFETIME: u64;
 
-    /// A random number from 0 up to, and not including, `end`.
+    /// Returns a random number in `0..end`.
     fn below(&mut self, end: u64) -> u64;
 
-    /// Bytes that say which operation wrote them.
+    /// Returns a value that identifies the operation that writes it.
     fn value(&mut self, op: Op) -> Bytes;
 
-    /// Its number as a session of counters, and what it has counted.
-    fn counted(&mut self) -> (u32, &mut Counted);
+    /// Returns the client's counter session ID and its session state.
+    fn session_counters(&mut self) -> (u32, &mut SessionCounters);
 }
 
-/// By counter: the last number of a change, and what was counted with it.
-pub type Counted = BTreeMap<String, (u64, i64)>;
+/// For each counter key: the last sequence number and the session's running total.
+pub type SessionCounters = BTreeMap<String, (u64, i64)>;
 
-/// Draws what one operation does to a key.
-pub struct Changes<'a, C> {
-    /// Who asks.
+/// Generates the change that one operation makes to a key.
+pub struct ChangeGenerator<'a, C> {
+    /// The client that sends the operation.
     pub client: &'a mut C,
     /// The number of the operation.
     pub op: Op,
     /// The key.
     pub key: &'a str,
-    /// Whether a map of this key has a maximum, too. That cannot be cleared, and so nothing that holds one can.
+    /// Whether maps of this key include a maximum. A maximum cannot be cleared, so neither can a
+    /// map that contains one.
     pub has_maximum: bool,
 }
 
@@ -53,25 +54,26 @@ const FIELDS: [(&str, Kind); 7] = [
     ("top", Kind::Max),
 ];
 
-impl<C: Client> Changes<'_, C> {
-    /// A change of a value of this kind.
-    pub fn of_kind(&mut self, kind: Kind) -> Operation {
+impl<C: WorkloadClient> ChangeGenerator<'_, C> {
+    /// Generates a change for a value of the given kind.
+    pub fn for_kind(&mut self, kind: Kind) -> Operation {
         self.at_depth(0, kind)
     }
 
-    /// An increment of the client's session, or one that counts whenever it is carried out.
+    /// Generates either an idempotent session increment or a plain increment that counts on every
+    /// execution.
     pub fn increment(&mut self, by: i64) -> Operation {
         if !self.happens(600) {
             return Operation::Increment(Increment::Once(by));
         }
-        let (session, counted) = self.client.counted();
-        let counted = counted.entry(self.key.to_owned()).or_default();
-        *counted = (counted.0 + 1, counted.1 + by);
-        let (sequence, total) = *counted;
+        let (session, totals) = self.client.session_counters();
+        let totals = totals.entry(self.key.to_owned()).or_default();
+        *totals = (totals.0 + 1, totals.1 + by);
+        let (sequence, total) = *totals;
         Operation::Increment(Increment::Session { session: session.into(), sequence, total })
     }
 
-    /// Below a key, so many maps deep. There counters have no sessions.
+    /// Generates a change at the given map depth. Nested counters have no sessions.
     fn at_depth(&mut self, depth: u32, kind: Kind) -> Operation {
         match kind {
             Kind::Counter if self.happens(60) => Operation::Clear,
@@ -97,13 +99,13 @@ impl<C: Client> Changes<'_, C> {
                 Operation::Put { value: self.client.value(self.op), expires_ms: None }
             }
             Kind::Map => self.update(depth + 1),
-            Kind::Strong => unreachable!("its clients say what must be so"),
+            Kind::Strong => unreachable!("strong operations have their own generator"),
         }
     }
 
-    /// One or two elements of the present time.
+    /// Returns one or two of the currently contended set elements.
     fn elements(&mut self) -> Vec<Bytes> {
-        let time = self.op / C::ELEMENTS_LAST + self.client.below(2);
+        let time = self.op / C::ELEMENT_LIFETIME + self.client.below(2);
         let mut all: Vec<Bytes> = (0..=self.client.below(2))
             .map(|_| format!("{time}{}", self.one_of(&["x", "y"])).into())
             .collect();
@@ -111,23 +113,23 @@ impl<C: Client> Changes<'_, C> {
         all
     }
 
-    /// Changes of one or two fields of a map.
+    /// Generates changes to one or two fields of a map.
     fn update(&mut self, depth: u32) -> Operation {
-        let is_there = |(_, kind): &(&str, Kind)| match kind {
+        let is_available = |(_, kind): &(&str, Kind)| match kind {
             Kind::Map => depth == 1,
             Kind::Max => self.has_maximum,
             _ => true,
         };
-        let fields: Vec<(&str, Kind)> = FIELDS.into_iter().filter(is_there).collect();
-        let mut changes: Vec<(Field, FieldChange)> = Vec::new();
+        let fields: Vec<(&str, Kind)> = FIELDS.into_iter().filter(is_available).collect();
+        let mut changes: Vec<(MapField, FieldChange)> = Vec::new();
         for _ in 0..=self.client.below(2) {
             let (name, kind) = self.one_of(&fields);
-            let field = Field { name: Bytes::from_static(name.as_bytes()), kind };
+            let field = MapField { name: Bytes::from_static(name.as_bytes()), kind };
             if changes.iter().any(|(other, _)| *other == field) {
                 continue;
             }
-            let may_go = !(kind == Kind::Max || kind == Kind::Map && self.has_maximum);
-            let change = match may_go && self.happens(80) {
+            let is_removable = !(kind == Kind::Max || kind == Kind::Map && self.has_maximum);
+            let change = match is_removable && self.happens(80) {
                 true => FieldChange::Remove,
                 false => FieldChange::Change(self.at_depth(depth, kind)),
             };
@@ -136,7 +138,7 @@ impl<C: Client> Changes<'_, C> {
         Operation::Update(changes)
     }
 
-    /// Whether something happens that happens `in_1000` times in 1000.
+    /// Returns true with a probability of `in_1000` / 1000.
     fn happens(&mut self, in_1000: u64) -> bool {
         self.client.below(1000) < in_1000
     }

@@ -1,216 +1,222 @@
-//! What was asked and heard, in the order in which it was: one JSON object per line.
+//! The history format: requests and responses in the order in which they occurred, one JSON object
+//! per line.
 //!
-//! ```text
-//! {"begin":{"op":7,"at_us":1200,"session":2,"key":"a","what":"put","seen":3,"with":{...}}}   before it is sent
-//! {"end":{"op":7,"at_us":3400,"reply":{"stored":{...}}}}                                     when the answer is heard
-//! {"exempt":{"op":9,"why":"..."}}                            every holder of a write with dw = 0 lost power
-//! {"settled":{"at_us":...}}                                  faults are over, and repair was given its time
-//! {"held":{"node":1,"key":"a","role":"owner",...}}           what one disk holds in the end
-//! {"hints":{"node":1,"count":0}}                             hints a node still keeps in the end
-//! {"format":5}                                               the version of this format
-//! {"in_session":{"session":2}}                               whoever this is sends along what it has seen
-//! {"asked":{...}}   {"answered":{...}}   {"keeps":{...}}     values of other kinds: see [`kinds`]
-//! {"wants":{...}}   {"decided":{...}}                      strong keys: see [`strong`]
-//! {"fault":{"at_us":900,"kind":"kill","says":"n2 is killed"}}  what was broken or healed meanwhile
-//! ```
+//! | event | meaning |
+//! |---|---|
+//! | `format` | the version of this format |
+//! | `begin`, `end` | a register request is about to be sent; its response was received |
+//! | `crdt_begin`, `crdt_end` | the same for other kinds of value; see [`kinds`] |
+//! | `strong_begin`, `strong_end` | the same for strong keys; see [`strong`] |
+//! | `in_session` | a client uses session guarantees |
+//! | `exempt` | a write may be lost, e.g. it had dw = 0 and all its holders lost power |
+//! | `fault` | a fault was injected or healed |
+//! | `converged` | all faults have ended and repair has had time to finish |
+//! | `replica`, `crdt_replica` | the final state of one key on one node |
+//! | `hints` | the final number of hints on one node |
 //!
-//! The format line is optional. A history that declares another format is refused.
+//! The `format` line is optional. A history that declares another format is rejected.
 //!
-//! **A value is the number of the operation that wrote it.** Whoever records knows which bytes those were. So a value that
-//! nobody wrote, or that was written twice, cannot be said by accident.
+//! **A value is identified by the ID of the operation that wrote it.** The recorder maps bytes to
+//! IDs, so every value has exactly one writer.
 //!
-//! **What a client had seen** is not taken from the context in its token, which may claim too much; it is the answer that the
-//! token came with (`seen`): the values of a read, or what a writer had seen and its own write.
+//! **What a client had observed** is not taken from its context token, which could claim too much.
+//! It is derived from the response that the token came with (`context_from`): the values of a read,
+//! or a write and everything that its client had observed.
 
 use serde::{Deserialize, Serialize};
 
 use self::{
-    kinds::{Answered, Asked, Keeps},
-    strong::{Decided, Wants},
+    kinds::{CrdtReplicaState, CrdtRequest, CrdtResponse},
+    strong::{StrongCompletion, StrongInvocation},
 };
 
 pub mod kinds;
 pub mod strong;
 
 /// The only history format that this version reads and writes.
-pub const FORMAT: u32 = 5;
+pub const FORMAT: u32 = 6;
 
-/// The number of an operation, from 1, in the order of their beginnings; also the value that a put writes.
+/// The ID of an operation, assigned from 1 in start order. Also the value that a put writes.
 pub type Op = u64;
 
-/// The number of the put that wrote it.
-pub type Value = u64;
+/// A value, identified by the ID of the put that wrote it.
+pub type ValueId = u64;
 
 /// One line of a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Event {
-    /// Somebody asks.
+pub enum HistoryEvent {
+    /// A client starts a register operation.
     Begin {
-        /// Its number.
+        /// The operation ID.
         op: Op,
-        /// Microseconds since any moment, the same for all lines; only their order is used.
+        /// Microseconds since an arbitrary origin that is the same for all events. Only the order
+        /// matters.
         at_us: u64,
-        /// Who asks: the operations of a session follow each other.
+        /// The client. Its operations are sequential.
         session: u32,
         /// The key.
         key: String,
-        /// What is asked.
-        what: What,
-        /// The operation whose answer brought the context that is sent along; none = no context.
+        /// The kind of operation.
+        operation: RegisterOperation,
+        /// The operation whose response supplied the context of this request, if it has one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        seen: Option<Op>,
-        /// The levels asked for.
-        with: Levels,
+        context_from: Option<Op>,
+        /// The requested consistency levels.
+        levels: Levels,
     },
-    /// The answer is heard.
+    /// The client receives the result of a register operation.
     End {
-        /// Which operation.
+        /// The operation ID.
         op: Op,
-        /// When, as above.
+        /// The time, as in `Begin`.
         at_us: u64,
-        /// What it said.
-        reply: Reply,
+        /// The result.
+        reply: RegisterReply,
     },
-    /// A write, or what a blocking read has shown, may be lost without blame, whatever was said of it: it asked for no fsync, and all
-    /// that held it lost power; or all disks were put back to copies from before.
+    /// A write, or the values returned by a blocking read, may be lost without a violation: either
+    /// no fsync was requested and all holders lost power, or all disks were restored from older
+    /// copies.
     Exempt {
-        /// Which operation.
+        /// The operation ID.
         op: Op,
-        /// What happened.
-        why: String,
+        /// The reason for the exemption.
+        reason: String,
     },
-    /// Faults are over, and repair was given its time. What follows is the end of the history.
-    Settled {
-        /// When, as above.
+    /// All faults have ended and repair has had time to finish. Only the final state follows.
+    Converged {
+        /// The time, as in `Begin`.
         at_us: u64,
     },
-    /// What one disk holds of a key in the end.
-    Held(Held),
-    /// How many hints a node still keeps in the end.
+    /// The final state of a register on one node.
+    Replica(RegisterReplica),
+    /// The final number of hints on one node.
     Hints {
         /// The node.
         node: u32,
-        /// How many.
+        /// The number of hints.
         count: u64,
     },
-    /// In which format the history is written.
+    /// The version of the history format.
     Format(u32),
-    /// This one works in a session: it sends along what it has seen, and is promised more for it.
+    /// Marks a client that sends its session context and therefore gets session guarantees.
     InSession {
-        /// Who.
+        /// The client.
         session: u32,
     },
-    /// Somebody asks about a value that is no register.
-    Asked(Asked),
-    /// The answer is heard.
-    Answered(Answered),
-    /// What one disk holds of such a value in the end.
-    Keeps(Keeps),
-    /// Somebody wants something of a strong key.
-    Wants(Wants),
-    /// What came of it is heard.
-    Decided(Decided),
-    /// Something was broken on purpose, or healed. The judges do not hear it; it is there for people.
+    /// A client starts an operation on a CRDT value other than a register.
+    CrdtBegin(CrdtRequest),
+    /// The client receives the result of a CRDT operation.
+    CrdtEnd(CrdtResponse),
+    /// The final state of a CRDT value on one node.
+    CrdtReplica(CrdtReplicaState),
+    /// A client starts an operation on a strong key.
+    StrongBegin(StrongInvocation),
+    /// The client receives the result of a strong operation.
+    StrongEnd(StrongCompletion),
+    /// A fault was injected or healed. Informational: it does not affect the checks.
     Fault {
-        /// When, as above.
+        /// The time, as in `Begin`.
         at_us: u64,
-        /// The kind of fault: `kill`, `partition`, ...; none: something was healed, or put off.
+        /// The kind of the injected fault, e.g. `kill` or `partition`. Absent for healing and
+        /// delays.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         kind: Option<String>,
-        /// What happened, to whom, in a few words.
-        says: String,
+        /// A short description.
+        description: String,
     },
 }
 
-/// What is asked.
+/// The kind of a register operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum What {
-    /// Its value is the operation's number.
+pub enum RegisterOperation {
+    /// Writes the operation's ID as the value.
     Put,
-    /// Of what was seen.
+    /// Deletes the values in the request's context.
     Delete,
-    /// All siblings.
+    /// Reads all siblings.
     Get,
 }
 
-/// The levels of a request, as numbers.
+/// The numeric consistency levels of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {
-    /// Owners that take part.
+    /// N: the number of owners.
     pub n: u8,
-    /// Answers that a read waits for, or acknowledgements that a write waits for.
+    /// R or W: the number of responses required.
     pub need: u8,
-    /// Of those, from owners; equal to `need` in strict requests.
+    /// PR or PW: the number that must come from owners. Equals `need` in strict requests.
     pub owners: u8,
-    /// Of a write's, fsynced.
+    /// DW: the number of acknowledgements that must be fsynced.
     pub durable: u8,
-    /// A read that answers when as many replicas as it needed hold what it says.
+    /// True for a read that returns only when a read quorum of replicas stores its result.
     #[serde(default)]
     pub blocking: bool,
 }
 
-/// What was answered.
+/// The result of a register operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Reply {
-    /// A write is acknowledged.
+pub enum RegisterReply {
+    /// The write was acknowledged.
     Stored {
-        /// Its event.
-        dot: Dot,
-        /// Whether a context came with it.
+        /// The dot of the write.
+        dot: HistoryDot,
+        /// Whether the response included a context.
         context: bool,
-        /// What is wrong with its receipt, if anything.
+        /// The discrepancy that the recorder found in the receipt, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        untrue: Option<String>,
+        receipt_error: Option<String>,
     },
-    /// A read has its answer.
+    /// The read succeeded.
     Found {
-        /// The siblings: value and event.
-        values: Vec<(Value, Dot)>,
-        /// Whether a context came with it.
+        /// The siblings, each with its dot.
+        values: Vec<(ValueId, HistoryDot)>,
+        /// Whether the response included a context.
         context: bool,
     },
-    /// It did not succeed.
+    /// The operation failed.
     Failed {
-        /// What that left behind.
-        effect: Effect,
-        /// The error's word.
+        /// Whether the write took effect.
+        effect: FailureEffect,
+        /// The error code.
         code: String,
     },
-    /// No answer ever came: the client gave up, or was killed.
-    Silence,
+    /// No response was received: the client timed out or was killed.
+    NoResponse,
 }
 
-/// An event as it travels: node, incarnation, counter.
-pub type Dot = (u32, u32, u64);
+/// A dot: node, incarnation and counter.
+pub type HistoryDot = (u32, u32, u64);
 
-/// What a failed request has left behind.
+/// The effect of a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Effect {
-    /// Nothing: the write exists nowhere, and never will.
+pub enum FailureEffect {
+    /// The write was not applied anywhere and never will be.
     NotApplied,
-    /// So many replicas have it fsynced.
+    /// The write is fsynced on this many replicas.
     Applied(u8),
-    /// Nobody knows.
+    /// The write may or may not have been applied.
     Unknown,
 }
 
-/// What one disk holds of a key in the end. An owner without a record is written down, too: it holds and knows nothing.
+/// The final state of a register on one node. An owner without a record is listed with an empty
+/// state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
-    /// Whose disk.
+pub struct RegisterReplica {
+    /// The node.
     pub node: u32,
     /// The key.
     pub key: String,
-    /// Whether the node owns the key. Records at others are strays.
+    /// Whether the node owns the key. A record on another node is an orphan.
     pub owner: bool,
-    /// Whether it can be read.
+    /// Whether the record can be decoded.
     pub readable: bool,
-    /// What is alive: value and event.
-    pub values: Vec<(Value, Dot)>,
-    /// Which events are known: node, incarnation, after, up to. In order, disjoint.
+    /// The live values, each with its dot.
+    pub values: Vec<(ValueId, HistoryDot)>,
+    /// The causal context, as sorted, disjoint ranges: (node, incarnation, exclusive start,
+    /// inclusive end).
     pub context: Vec<(u32, u32, u64, u64)>,
 }

@@ -1,255 +1,277 @@
-//! The books: everything heard, in order, and what it says about the fate of each operation.
+//! Indexes the events of a history and derives the outcome of each operation.
 //!
-//! The books know no promise. They refuse what cannot be a history: numbers that do not rise, answers without a question, a
-//! context from an answer that brought none. Such lines are mistakes of a recorder, and judging them would find mistakes of
-//! the store that are none.
+//! The index checks no consistency property. It only rejects malformed histories: IDs that do not
+//! increase, responses without a request, or a context taken from a response that had none. These
+//! are recorder bugs, which would otherwise be reported as false violations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    history::{Dot, Effect, Event, FORMAT, Held, Levels, Op, Reply, Value, What},
-    kinds::KindBooks,
-    strong::StrongBooks,
-    verdict::Figures,
+    history::{
+        FORMAT, FailureEffect, HistoryDot, HistoryEvent, Levels, Op, RegisterOperation,
+        RegisterReplica, RegisterReply, ValueId,
+    },
+    kinds::CrdtIndex,
+    strong::StrongIndex,
+    verdict::CheckStats,
 };
 
-/// The place of an operation in the books.
-pub(crate) type Place = usize;
+/// The position of an operation in [`HistoryIndex::entries`].
+pub(crate) type EntryIndex = usize;
 
-/// The moment of an event: how many events came before it. Never is [`NEVER`].
-pub(crate) type Moment = u64;
+/// A logical time: the number of preceding events, or [`NEVER`].
+pub(crate) type EventTime = u64;
 
-/// A moment that does not come.
-pub(crate) const NEVER: Moment = Moment::MAX;
+/// The time of an event that did not occur.
+pub(crate) const NEVER: EventTime = EventTime::MAX;
 
-/// An event that cannot follow what was heard before: whoever recorded it is wrong.
+/// An event that is inconsistent with the preceding ones, which indicates a bug in the recorder.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Nonsense {
-    /// Operations are numbered in the order of their beginnings.
-    #[error("operation {op} begins after operation {last}: numbers must rise")]
-    NotRising {
-        /// The one that begins.
+pub enum InvalidHistory {
+    /// Operation IDs must increase in start order.
+    #[error("operation {op} starts after operation {last}, but IDs must increase")]
+    NotIncreasing {
+        /// The operation that starts.
         op: Op,
-        /// The last that began.
+        /// The previous operation.
         last: Op,
     },
-    /// Nothing with this number has begun.
-    #[error("operation {0} is spoken of before it began")]
-    NotBegun(Op),
-    /// An operation has one answer.
-    #[error("operation {0} is answered twice")]
-    AnsweredTwice(Op),
-    /// A write is not found, and a read not stored.
-    #[error("the answer to operation {0} does not fit its question")]
-    WrongAnswer(Op),
-    /// The context sent along must come from an answer of the same key that brought one.
-    #[error("operation {op} takes its context from operation {seen}, whose answer {why}")]
+    /// No operation with this ID has started.
+    #[error("operation {0} is referenced before it starts")]
+    NotStarted(Op),
+    /// An operation has two responses.
+    #[error("operation {0} has more than one response")]
+    DuplicateResponse(Op),
+    /// A write has a read result, or a read has a write result.
+    #[error("the response to operation {0} does not match its request")]
+    MismatchedResponse(Op),
+    /// A context must come from a response for the same key that included one.
+    #[error(
+        "operation {op} takes its context from operation {context_from}, whose response {reason}"
+    )]
     NoContext {
-        /// Whose context is in question.
+        /// The operation that uses the context.
         op: Op,
-        /// Where it is said to come from.
-        seen: Op,
-        /// What is wrong with that.
-        why: &'static str,
+        /// The stated source of the context.
+        context_from: Op,
+        /// The problem with that source.
+        reason: &'static str,
     },
-    /// Only writes need an excuse.
-    #[error("operation {0} is excused and is no write")]
-    NothingToExcuse(Op),
+    /// Only writes and blocking reads can be exempt.
+    #[error("operation {0} is exempt but is not a write or a blocking read")]
+    ExemptRead(Op),
     /// Written by another version.
     #[error("history format {0} is not supported; this version reads only format {FORMAT}")]
     UnknownFormat(u32),
-    /// The end of a history comes after all the rest of it.
-    #[error("{0} comes after the cluster had settled")]
+    /// An event follows the `converged` marker but must precede it.
+    #[error("{0} appears after the `converged` event")]
     TooLate(&'static str),
-    /// What is held is asked for in the end.
-    #[error("{0} comes before the cluster had settled")]
+    /// A final-state event precedes the `converged` marker.
+    #[error("{0} appears before the `converged` event")]
     TooEarly(&'static str),
 }
 
-/// One operation.
-pub(crate) struct Entry {
+/// One register operation.
+pub(crate) struct RegisterEntry {
     pub op: Op,
     pub key: usize,
     pub session: u32,
-    pub what: What,
-    /// The operation whose answer brought its context.
-    pub seen: Option<Place>,
-    pub with: Levels,
-    pub begun: Moment,
-    /// [`NEVER`] if no answer was heard.
-    pub ended: Moment,
-    pub reply: Reply,
+    pub operation: RegisterOperation,
+    /// The operation whose response supplied its context.
+    pub context_from: Option<EntryIndex>,
+    pub levels: Levels,
+    pub started: EventTime,
+    /// [`NEVER`] if no response was recorded.
+    pub ended: EventTime,
+    pub reply: RegisterReply,
     pub is_exempt: bool,
 }
 
-/// What is known about whether a write exists.
+/// Whether a write is known to have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum WriteCertainty {
     /// It was acknowledged, or is fsynced somewhere.
     Certain,
-    /// It may exist.
+    /// It may have taken effect.
     Unknown,
-    /// It was called `not applied`.
-    Never,
+    /// It was reported as `not applied`.
+    NotApplied,
 }
 
-impl Entry {
+impl RegisterEntry {
     pub fn is_write(&self) -> bool {
-        match self.what {
-            What::Put | What::Delete => true,
-            What::Get => false,
+        match self.operation {
+            RegisterOperation::Put | RegisterOperation::Delete => true,
+            RegisterOperation::Get => false,
         }
     }
 
-    pub fn fate(&self) -> Fate {
+    pub fn outcome(&self) -> WriteCertainty {
         match &self.reply {
-            Reply::Failed { effect: Effect::NotApplied, .. } => Fate::Never,
-            _ if self.is_exempt => Fate::Unknown,
-            Reply::Stored { .. } => Fate::Certain,
-            Reply::Failed { effect: Effect::Applied(0) | Effect::Unknown, .. } => Fate::Unknown,
-            Reply::Failed { effect: Effect::Applied(_), .. } => Fate::Certain,
-            Reply::Silence | Reply::Found { .. } => Fate::Unknown,
+            RegisterReply::Failed { effect: FailureEffect::NotApplied, .. } => {
+                WriteCertainty::NotApplied
+            }
+            _ if self.is_exempt => WriteCertainty::Unknown,
+            RegisterReply::Stored { .. } => WriteCertainty::Certain,
+            RegisterReply::Failed {
+                effect: FailureEffect::Applied(0) | FailureEffect::Unknown,
+                ..
+            } => WriteCertainty::Unknown,
+            RegisterReply::Failed { effect: FailureEffect::Applied(_), .. } => {
+                WriteCertainty::Certain
+            }
+            RegisterReply::NoResponse | RegisterReply::Found { .. } => WriteCertainty::Unknown,
         }
     }
 
-    /// Whether it is a write that exists for certain.
+    /// Returns true for a write that certainly took effect.
     pub fn is_certain(&self) -> bool {
-        self.is_write() && self.fate() == Fate::Certain
+        self.is_write() && self.outcome() == WriteCertainty::Certain
     }
 
-    /// Its event, if it was acknowledged.
-    pub fn dot(&self) -> Option<Dot> {
+    /// Returns the dot of an acknowledged write.
+    pub fn dot(&self) -> Option<HistoryDot> {
         match self.reply {
-            Reply::Stored { dot, .. } => Some(dot),
-            Reply::Found { .. } | Reply::Failed { .. } | Reply::Silence => None,
+            RegisterReply::Stored { dot, .. } => Some(dot),
+            RegisterReply::Found { .. }
+            | RegisterReply::Failed { .. }
+            | RegisterReply::NoResponse => None,
         }
     }
 
-    /// What its answer showed; nothing unless it is an answered read.
-    pub fn found(&self) -> &[(Value, Dot)] {
+    /// Returns the values of a successful read. Empty for all other operations.
+    pub fn read_values(&self) -> &[(ValueId, HistoryDot)] {
         match &self.reply {
-            Reply::Found { values, .. } => values,
-            Reply::Stored { .. } | Reply::Failed { .. } | Reply::Silence => &[],
+            RegisterReply::Found { values, .. } => values,
+            RegisterReply::Stored { .. }
+            | RegisterReply::Failed { .. }
+            | RegisterReply::NoResponse => &[],
         }
     }
 
-    pub fn is_answered_read(&self) -> bool {
-        matches!(self.reply, Reply::Found { .. })
+    pub fn is_successful_read(&self) -> bool {
+        matches!(self.reply, RegisterReply::Found { .. })
     }
 }
 
-/// Everything heard.
+/// All events of a history, indexed for the checks.
 #[derive(Default)]
 pub(crate) struct HistoryIndex {
-    pub entries: Vec<Entry>,
+    pub entries: Vec<RegisterEntry>,
     pub keys: Vec<String>,
     key_numbers: BTreeMap<String, usize>,
-    /// Beginnings and ends of operations, in order: the place, and whether it is the end.
-    pub moments: Vec<(Place, bool)>,
-    settled: bool,
-    /// What disks hold in the end, by key.
-    pub held: BTreeMap<usize, Vec<Held>>,
-    /// Hints in the end, by node; the last word counts.
+    /// The starts and ends of register operations in order: the entry, and whether it is the end.
+    pub timeline: Vec<(EntryIndex, bool)>,
+    converged: bool,
+    /// The final replica states, by key.
+    pub replicas: BTreeMap<usize, Vec<RegisterReplica>>,
+    /// The final hint counts, by node. The last event for a node wins.
     pub hints: BTreeMap<u32, u64>,
-    /// Values that are no registers.
-    pub kinds: KindBooks,
+    /// Operations on CRDT values other than registers.
+    pub kinds: CrdtIndex,
     /// Strong keys.
-    pub strong: StrongBooks,
-    /// Who works in a session.
+    pub strong: StrongIndex,
+    /// The clients that use session guarantees.
     pub in_session: BTreeSet<u32>,
-    /// What was broken on purpose, by kind.
+    /// The number of injected faults, by kind.
     pub faults: BTreeMap<String, u64>,
 }
 
 impl HistoryIndex {
-    pub fn hear(&mut self, event: &Event) -> Result<(), Nonsense> {
+    pub fn observe(&mut self, event: &HistoryEvent) -> Result<(), InvalidHistory> {
         match event {
-            Event::Begin { op, at_us: _, session, key, what, seen, with } => {
-                self.is_not_over("the beginning of an operation")?;
+            HistoryEvent::Begin { op, at_us: _, session, key, operation, context_from, levels } => {
+                self.require_not_converged("the beginning of an operation")?;
                 if let Some(last) = self.entries.last().filter(|last| last.op >= *op) {
-                    return Err(Nonsense::NotRising { op: *op, last: last.op });
+                    return Err(InvalidHistory::NotIncreasing { op: *op, last: last.op });
                 }
                 let key = self.number_of(key);
-                let seen = seen.map(|seen| self.source(*op, key, seen)).transpose()?;
-                self.entries.push(Entry {
+                let context_from = context_from
+                    .map(|context_from| self.source(*op, key, context_from))
+                    .transpose()?;
+                self.entries.push(RegisterEntry {
                     op: *op,
                     key,
                     session: *session,
-                    what: *what,
-                    seen,
-                    with: *with,
-                    begun: self.now(),
+                    operation: *operation,
+                    context_from,
+                    levels: *levels,
+                    started: self.now(),
                     ended: NEVER,
-                    reply: Reply::Silence,
+                    reply: RegisterReply::NoResponse,
                     is_exempt: false,
                 });
-                self.moments.push((self.entries.len() - 1, false));
+                self.timeline.push((self.entries.len() - 1, false));
             }
-            Event::End { op, at_us: _, reply } => {
-                self.is_not_over("the end of an operation")?;
-                let (place, now) = (self.place(*op)?, self.now());
-                let entry = &mut self.entries[place];
+            HistoryEvent::End { op, at_us: _, reply } => {
+                self.require_not_converged("the end of an operation")?;
+                let (index, now) = (self.index_of(*op)?, self.now());
+                let entry = &mut self.entries[index];
                 if entry.ended != NEVER {
-                    return Err(Nonsense::AnsweredTwice(*op));
+                    return Err(InvalidHistory::DuplicateResponse(*op));
                 }
                 match reply {
-                    Reply::Stored { .. } if !entry.is_write() => Err(Nonsense::WrongAnswer(*op)),
-                    Reply::Found { .. } if entry.is_write() => Err(Nonsense::WrongAnswer(*op)),
-                    Reply::Stored { .. }
-                    | Reply::Found { .. }
-                    | Reply::Failed { .. }
-                    | Reply::Silence => Ok(()),
+                    RegisterReply::Stored { .. } if !entry.is_write() => {
+                        Err(InvalidHistory::MismatchedResponse(*op))
+                    }
+                    RegisterReply::Found { .. } if entry.is_write() => {
+                        Err(InvalidHistory::MismatchedResponse(*op))
+                    }
+                    RegisterReply::Stored { .. }
+                    | RegisterReply::Found { .. }
+                    | RegisterReply::Failed { .. }
+                    | RegisterReply::NoResponse => Ok(()),
                 }?;
                 (entry.ended, entry.reply) = (now, reply.clone());
-                self.moments.push((place, true));
+                self.timeline.push((index, true));
             }
-            Event::Exempt { op, why: _ } => {
-                let place = self.place(*op)?;
-                let entry = &mut self.entries[place];
-                if !entry.is_write() && !entry.with.blocking {
-                    return Err(Nonsense::NothingToExcuse(*op));
+            HistoryEvent::Exempt { op, reason: _ } => {
+                let index = self.index_of(*op)?;
+                let entry = &mut self.entries[index];
+                if !entry.is_write() && !entry.levels.blocking {
+                    return Err(InvalidHistory::ExemptRead(*op));
                 }
                 entry.is_exempt = true;
             }
-            Event::Settled { at_us: _ } => {
-                self.is_not_over("settling")?;
-                self.settled = true;
+            HistoryEvent::Converged { at_us: _ } => {
+                self.require_not_converged("a second `converged` event")?;
+                self.converged = true;
             }
-            Event::Held(held) => {
-                self.is_over("what a disk holds")?;
-                let key = self.number_of(&held.key);
-                self.held.entry(key).or_default().push(held.clone());
+            HistoryEvent::Replica(replica) => {
+                self.require_converged("a replica state")?;
+                let key = self.number_of(&replica.key);
+                self.replicas.entry(key).or_default().push(replica.clone());
             }
-            Event::Hints { node, count } => {
-                self.is_over("a count of hints")?;
+            HistoryEvent::Hints { node, count } => {
+                self.require_converged("a hint count")?;
                 self.hints.insert(*node, *count);
             }
-            Event::Format(FORMAT) => {}
-            Event::Format(format) => return Err(Nonsense::UnknownFormat(*format)),
-            Event::InSession { session } => {
+            HistoryEvent::Format(FORMAT) => {}
+            HistoryEvent::Format(format) => return Err(InvalidHistory::UnknownFormat(*format)),
+            HistoryEvent::InSession { session } => {
                 self.in_session.insert(*session);
             }
-            Event::Asked(asked) => {
-                self.is_not_over("the beginning of an operation")?;
-                self.kinds.ask(asked)?;
+            HistoryEvent::CrdtBegin(request) => {
+                self.require_not_converged("the beginning of an operation")?;
+                self.kinds.record_request(request)?;
             }
-            Event::Answered(answered) => {
-                self.is_not_over("the end of an operation")?;
-                self.kinds.answer(answered)?;
+            HistoryEvent::CrdtEnd(response) => {
+                self.require_not_converged("the end of an operation")?;
+                self.kinds.record_response(response)?;
             }
-            Event::Keeps(keeps) => {
-                self.is_over("what a disk holds")?;
-                self.kinds.keep(keeps);
+            HistoryEvent::CrdtReplica(replica) => {
+                self.require_converged("a replica state")?;
+                self.kinds.record_replica(replica);
             }
-            Event::Wants(wants) => {
-                self.is_not_over("the beginning of an operation")?;
-                self.strong.want(wants)?;
+            HistoryEvent::StrongBegin(invocation) => {
+                self.require_not_converged("the beginning of an operation")?;
+                self.strong.record_invocation(invocation)?;
             }
-            Event::Decided(decided) => {
-                self.is_not_over("the end of an operation")?;
-                self.strong.decide(decided)?;
+            HistoryEvent::StrongEnd(completion) => {
+                self.require_not_converged("the end of an operation")?;
+                self.strong.record_completion(completion)?;
             }
-            Event::Fault { at_us: _, kind, says: _ } => {
+            HistoryEvent::Fault { at_us: _, kind, description: _ } => {
                 if let Some(kind) = kind {
                     *self.faults.entry(kind.clone()).or_default() += 1;
                 }
@@ -258,64 +280,69 @@ impl HistoryIndex {
         Ok(())
     }
 
-    pub fn is_settled(&self) -> bool {
-        self.settled
+    pub fn has_final_state(&self) -> bool {
+        self.converged
     }
 
-    /// Where this operation stands in the books.
-    pub fn find(&self, op: Op) -> Option<Place> {
+    /// Returns the index of an operation.
+    pub fn find(&self, op: Op) -> Option<EntryIndex> {
         self.entries.binary_search_by_key(&op, |entry| entry.op).ok()
     }
 
-    /// The put that wrote this value of this key, if there is one.
-    pub fn writer(&self, key: usize, value: Value) -> Option<Place> {
-        self.find(value).filter(|place| {
-            let entry = &self.entries[*place];
-            entry.key == key && entry.what == What::Put
+    /// Returns the put that wrote this value of this key, if there is one.
+    pub fn writer(&self, key: usize, value: ValueId) -> Option<EntryIndex> {
+        self.find(value).filter(|index| {
+            let entry = &self.entries[*index];
+            entry.key == key && entry.operation == RegisterOperation::Put
         })
     }
 
-    pub fn key_of(&self, entry: &Entry) -> Option<&str> {
+    pub fn key_of(&self, entry: &RegisterEntry) -> Option<&str> {
         Some(&self.keys[entry.key])
     }
 
-    /// What was heard, counted. What the judges count is left at zero.
-    pub fn figures(&self) -> Figures {
-        let mut figures = Figures {
+    /// Counts the operations. Statistics that the checks compute are left at zero.
+    pub fn stats(&self) -> CheckStats {
+        let mut stats = CheckStats {
             operations: self.entries.len() as u64,
             keys: self.keys.len() as u64,
-            held: self.held.values().map(|held| held.len() as u64).sum(),
-            ..Figures::default()
+            records_compared: self.replicas.values().map(|records| records.len() as u64).sum(),
+            ..CheckStats::default()
         };
         for entry in &self.entries {
-            *match entry.what {
-                What::Put => &mut figures.puts,
-                What::Delete => &mut figures.deletes,
-                What::Get => &mut figures.gets,
+            *match entry.operation {
+                RegisterOperation::Put => &mut stats.puts,
+                RegisterOperation::Delete => &mut stats.deletes,
+                RegisterOperation::Get => &mut stats.gets,
             } += 1;
             *match &entry.reply {
-                Reply::Stored { .. } => &mut figures.acknowledged,
-                Reply::Found { .. } => &mut figures.reads,
-                Reply::Failed { effect: Effect::NotApplied, .. } => &mut figures.not_applied,
-                Reply::Failed { effect: Effect::Applied(0) | Effect::Unknown, .. } => {
-                    &mut figures.unknown
+                RegisterReply::Stored { .. } => &mut stats.acknowledged,
+                RegisterReply::Found { .. } => &mut stats.reads,
+                RegisterReply::Failed { effect: FailureEffect::NotApplied, .. } => {
+                    &mut stats.not_applied
                 }
-                Reply::Failed { effect: Effect::Applied(_), .. } => &mut figures.applied,
-                Reply::Silence => &mut figures.silent,
+                RegisterReply::Failed {
+                    effect: FailureEffect::Applied(0) | FailureEffect::Unknown,
+                    ..
+                } => &mut stats.unknown,
+                RegisterReply::Failed { effect: FailureEffect::Applied(_), .. } => {
+                    &mut stats.applied
+                }
+                RegisterReply::NoResponse => &mut stats.unanswered,
             } += 1;
-            figures.exempt += u64::from(entry.is_exempt);
+            stats.exempt += u64::from(entry.is_exempt);
         }
-        self.kinds.count(&mut figures);
-        self.strong.count(&mut figures);
-        figures
+        self.kinds.count(&mut stats);
+        self.strong.count(&mut stats);
+        stats
     }
 
-    fn now(&self) -> Moment {
-        self.moments.len() as Moment
+    fn now(&self) -> EventTime {
+        self.timeline.len() as EventTime
     }
 
-    fn place(&self, op: Op) -> Result<Place, Nonsense> {
-        self.find(op).ok_or(Nonsense::NotBegun(op))
+    fn index_of(&self, op: Op) -> Result<EntryIndex, InvalidHistory> {
+        self.find(op).ok_or(InvalidHistory::NotStarted(op))
     }
 
     fn number_of(&mut self, key: &str) -> usize {
@@ -327,27 +354,28 @@ impl HistoryIndex {
         self.keys.len() - 1
     }
 
-    /// The answer that a context came with.
-    fn source(&self, op: Op, key: usize, seen: Op) -> Result<Place, Nonsense> {
-        let place = self.place(seen)?;
-        let source = &self.entries[place];
-        let wrong = match &source.reply {
-            _ if source.key != key => "speaks of another key",
-            Reply::Stored { context: true, .. } | Reply::Found { context: true, .. } => {
-                return Ok(place);
+    /// Returns the entry whose response supplied a context, after validating it.
+    fn source(&self, op: Op, key: usize, context_from: Op) -> Result<EntryIndex, InvalidHistory> {
+        let index = self.index_of(context_from)?;
+        let source = &self.entries[index];
+        let problem = match &source.reply {
+            _ if source.key != key => "is for another key",
+            RegisterReply::Stored { context: true, .. }
+            | RegisterReply::Found { context: true, .. } => {
+                return Ok(index);
             }
-            Reply::Stored { .. } | Reply::Found { .. } => "brought no context",
-            Reply::Failed { .. } => "was a failure",
-            Reply::Silence => "has not come yet",
+            RegisterReply::Stored { .. } | RegisterReply::Found { .. } => "had no context",
+            RegisterReply::Failed { .. } => "was a failure",
+            RegisterReply::NoResponse => "has not been received yet",
         };
-        Err(Nonsense::NoContext { op, seen, why: wrong })
+        Err(InvalidHistory::NoContext { op, context_from, reason: problem })
     }
 
-    fn is_over(&self, what: &'static str) -> Result<(), Nonsense> {
-        if self.settled { Ok(()) } else { Err(Nonsense::TooEarly(what)) }
+    fn require_converged(&self, event_name: &'static str) -> Result<(), InvalidHistory> {
+        if self.converged { Ok(()) } else { Err(InvalidHistory::TooEarly(event_name)) }
     }
 
-    fn is_not_over(&self, what: &'static str) -> Result<(), Nonsense> {
-        if self.settled { Err(Nonsense::TooLate(what)) } else { Ok(()) }
+    fn require_not_converged(&self, event_name: &'static str) -> Result<(), InvalidHistory> {
+        if self.converged { Err(InvalidHistory::TooLate(event_name)) } else { Ok(()) }
     }
 }

@@ -1,187 +1,206 @@
-//! The books of values that are no registers: what was asked and heard, laid out by key and place.
+//! Indexes CRDT operations by key and field.
 //!
-//! As [`crate::history_index`], these know no promise. They refuse what cannot be a history.
+//! Like [`crate::history_index`], it only rejects malformed histories and checks no consistency
+//! property.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     history::{
-        Dot, Effect, Levels, Op,
-        kinds::{Answered, Asked, Deed, Keeps, Shown, Told, Touch},
+        FailureEffect, HistoryDot, Levels, Op,
+        kinds::{
+            CrdtAction, CrdtReplicaState, CrdtReply, CrdtRequest, CrdtResponse, CrdtUpdate,
+            CrdtValue,
+        },
     },
-    history_index::{Fate, Moment, NEVER, Nonsense},
-    spans::Spans,
-    verdict::Figures,
+    history_index::{EventTime, InvalidHistory, NEVER, WriteCertainty},
+    spans::DotRanges,
+    verdict::CheckStats,
 };
 
-/// One operation.
-pub(crate) struct Ask {
+/// One CRDT operation.
+pub(crate) struct CrdtEntry {
     pub op: Op,
     pub session: u32,
     pub key: String,
-    pub touches: Vec<Touch>,
-    pub context: Option<Spans>,
-    pub with: Levels,
-    pub begun: Moment,
-    /// [`NEVER`] if no answer was heard.
-    pub ended: Moment,
-    pub reply: Told,
+    pub updates: Vec<CrdtUpdate>,
+    pub context: Option<DotRanges>,
+    pub levels: Levels,
+    pub started: EventTime,
+    /// [`NEVER`] if no response was recorded or the outcome is unknown.
+    pub ended: EventTime,
+    pub reply: CrdtReply,
 }
 
-impl Ask {
+impl CrdtEntry {
     pub fn is_write(&self) -> bool {
-        !self.touches.is_empty()
+        !self.updates.is_empty()
     }
 
-    pub fn fate(&self) -> Fate {
+    pub fn outcome(&self) -> WriteCertainty {
         match &self.reply {
-            Told::Stored { .. } => Fate::Certain,
-            Told::Failed { effect: Effect::NotApplied, .. } => Fate::Never,
-            Told::Failed { effect: Effect::Applied(1..), .. } => Fate::Certain,
-            Told::Failed { .. } | Told::Silence | Told::Found { .. } => Fate::Unknown,
+            CrdtReply::Stored { .. } => WriteCertainty::Certain,
+            CrdtReply::Failed { effect: FailureEffect::NotApplied, .. } => {
+                WriteCertainty::NotApplied
+            }
+            CrdtReply::Failed { effect: FailureEffect::Applied(1..), .. } => {
+                WriteCertainty::Certain
+            }
+            CrdtReply::Failed { .. } | CrdtReply::NoResponse | CrdtReply::Found { .. } => {
+                WriteCertainty::Unknown
+            }
         }
     }
 
-    /// Whether it may have happened, or may yet.
-    pub fn may_be(&self) -> bool {
-        self.is_write() && self.fate() != Fate::Never
+    /// Returns true for a write that has taken or may still take effect.
+    pub fn may_have_applied(&self) -> bool {
+        self.is_write() && self.outcome() != WriteCertainty::NotApplied
     }
 
     pub fn is_certain(&self) -> bool {
-        self.is_write() && self.fate() == Fate::Certain
+        self.is_write() && self.outcome() == WriteCertainty::Certain
     }
 
-    pub fn dot(&self) -> Option<Dot> {
+    pub fn dot(&self) -> Option<HistoryDot> {
         match self.reply {
-            Told::Stored { dot } => Some(dot),
-            Told::Found { .. } | Told::Failed { .. } | Told::Silence => None,
+            CrdtReply::Stored { dot } => Some(dot),
+            CrdtReply::Found { .. } | CrdtReply::Failed { .. } | CrdtReply::NoResponse => None,
         }
     }
 
-    /// Whether this removal certainly has seen that change.
-    pub fn has_seen(&self, change: &Ask) -> bool {
+    /// Returns true if this removal certainly observed `change`.
+    pub fn has_seen(&self, change: &CrdtEntry) -> bool {
         match (&self.context, change.dot()) {
             (Some(seen), Some(dot)) => seen.contains(dot),
-            (None, Some(_)) => change.ended < self.begun && self.reads_enough_for(&change.with),
+            (None, Some(_)) => change.ended < self.started && self.reads_enough_for(&change.levels),
             (_, None) => false,
         }
     }
 
-    /// Whether the strict read before a removal meets an owner that acknowledged a write with these levels.
-    fn reads_enough_for(&self, wrote: &Levels) -> bool {
-        let n = self.with.n.max(wrote.n);
-        let sure = wrote.owners.saturating_sub(wrote.need.saturating_sub(wrote.durable));
-        let reads = (self.with.n / 2 + 1).max(self.with.n + 1 - self.with.need);
-        sure > 0 && sure + reads > n
+    /// Returns true if the strict read that precedes a removal overlaps a write with these levels.
+    fn reads_enough_for(&self, write_levels: &Levels) -> bool {
+        let n = self.levels.n.max(write_levels.n);
+        let durable_owners = write_levels
+            .owners
+            .saturating_sub(write_levels.need.saturating_sub(write_levels.durable));
+        let reads = (self.levels.n / 2 + 1).max(self.levels.n + 1 - self.levels.need);
+        durable_owners > 0 && durable_owners + reads > n
     }
 }
 
-/// A deed in one place, and who did it.
-pub(crate) type Act<'a> = (&'a Ask, &'a Deed);
+/// An action on one field, with its operation.
+pub(crate) type FieldActionRef<'a> = (&'a CrdtEntry, &'a CrdtAction);
 
-/// Everything heard about such values.
+/// All CRDT events of a history.
 #[derive(Default)]
-pub(crate) struct KindBooks {
-    pub asks: Vec<Ask>,
-    /// By key, what disks hold in the end.
-    pub kept: BTreeMap<String, Vec<Keeps>>,
-    now: Moment,
+pub(crate) struct CrdtIndex {
+    pub requests: Vec<CrdtEntry>,
+    /// The final replica states, by key.
+    pub replicas: BTreeMap<String, Vec<CrdtReplicaState>>,
+    now: EventTime,
 }
 
-impl KindBooks {
-    pub fn ask(&mut self, asked: &Asked) -> Result<(), Nonsense> {
-        if let Some(last) = self.asks.last().filter(|last| last.op >= asked.op) {
-            return Err(Nonsense::NotRising { op: asked.op, last: last.op });
+impl CrdtIndex {
+    pub fn record_request(&mut self, event: &CrdtRequest) -> Result<(), InvalidHistory> {
+        if let Some(last) = self.requests.last().filter(|last| last.op >= event.op) {
+            return Err(InvalidHistory::NotIncreasing { op: event.op, last: last.op });
         }
         self.now += 1;
-        self.asks.push(Ask {
-            op: asked.op,
-            session: asked.session,
-            key: asked.key.clone(),
-            touches: asked.touches.clone(),
-            context: asked.context.as_deref().map(Spans::of),
-            with: asked.with,
-            begun: self.now,
+        self.requests.push(CrdtEntry {
+            op: event.op,
+            session: event.session,
+            key: event.key.clone(),
+            updates: event.updates.clone(),
+            context: event.context.as_deref().map(DotRanges::from_ranges),
+            levels: event.levels,
+            started: self.now,
             ended: NEVER,
-            reply: Told::Silence,
+            reply: CrdtReply::NoResponse,
         });
         Ok(())
     }
 
-    pub fn answer(&mut self, answered: &Answered) -> Result<(), Nonsense> {
-        let op = answered.op;
-        let place = self.asks.binary_search_by_key(&op, |ask| ask.op);
-        let ask = &mut self.asks[place.map_err(|_| Nonsense::NotBegun(op))?];
-        if ask.ended != NEVER {
-            return Err(Nonsense::AnsweredTwice(op));
+    pub fn record_response(&mut self, response: &CrdtResponse) -> Result<(), InvalidHistory> {
+        let op = response.op;
+        let position = self.requests.binary_search_by_key(&op, |request| request.op);
+        let request = &mut self.requests[position.map_err(|_| InvalidHistory::NotStarted(op))?];
+        if request.ended != NEVER {
+            return Err(InvalidHistory::DuplicateResponse(op));
         }
-        match (&answered.reply, ask.is_write()) {
-            (Told::Stored { .. }, false) | (Told::Found { .. }, true) => {
-                return Err(Nonsense::WrongAnswer(op));
+        match (&response.reply, request.is_write()) {
+            (CrdtReply::Stored { .. }, false) | (CrdtReply::Found { .. }, true) => {
+                return Err(InvalidHistory::MismatchedResponse(op));
             }
             _ => {}
         }
         self.now += 1;
-        ask.reply = answered.reply.clone();
-        // what nobody knows of may happen at any time
-        ask.ended = match ask.is_write() && ask.fate() == Fate::Unknown {
+        request.reply = response.reply.clone();
+        // A write with an unknown outcome may take effect at any later time.
+        request.ended = match request.is_write() && request.outcome() == WriteCertainty::Unknown {
             true => NEVER,
             false => self.now,
         };
         Ok(())
     }
 
-    pub fn keep(&mut self, keeps: &Keeps) {
-        self.kept.entry(keeps.key.clone()).or_default().push(keeps.clone());
+    pub fn record_replica(&mut self, replica: &CrdtReplicaState) {
+        self.replicas.entry(replica.key.clone()).or_default().push(replica.clone());
     }
 
-    /// The keys it has heard of, in order.
+    /// Returns the keys of all operations.
     pub fn keys(&self) -> BTreeSet<&str> {
-        self.asks.iter().map(|ask| ask.key.as_str()).collect()
+        self.requests.iter().map(|request| request.key.as_str()).collect()
     }
 
-    /// Adds what was heard to the figures.
-    pub fn count(&self, figures: &mut Figures) {
-        figures.operations += self.asks.len() as u64;
-        figures.keys += self.keys().len() as u64;
-        figures.held += self.kept.values().map(|kept| kept.len() as u64).sum::<u64>();
-        for ask in &self.asks {
-            *match ask.is_write() {
-                true => &mut figures.changes,
-                false => &mut figures.gets,
+    /// Adds the CRDT operations to the statistics.
+    pub fn count(&self, stats: &mut CheckStats) {
+        stats.operations += self.requests.len() as u64;
+        stats.keys += self.keys().len() as u64;
+        stats.records_compared +=
+            self.replicas.values().map(|replicas| replicas.len() as u64).sum::<u64>();
+        for request in &self.requests {
+            *match request.is_write() {
+                true => &mut stats.changes,
+                false => &mut stats.gets,
             } += 1;
-            *match &ask.reply {
-                Told::Stored { .. } => &mut figures.acknowledged,
-                Told::Found { .. } => &mut figures.reads,
-                Told::Failed { effect: Effect::NotApplied, .. } => &mut figures.not_applied,
-                Told::Failed { effect: Effect::Applied(1..), .. } => &mut figures.applied,
-                Told::Failed { .. } => &mut figures.unknown,
-                Told::Silence => &mut figures.silent,
+            *match &request.reply {
+                CrdtReply::Stored { .. } => &mut stats.acknowledged,
+                CrdtReply::Found { .. } => &mut stats.reads,
+                CrdtReply::Failed { effect: FailureEffect::NotApplied, .. } => {
+                    &mut stats.not_applied
+                }
+                CrdtReply::Failed { effect: FailureEffect::Applied(1..), .. } => &mut stats.applied,
+                CrdtReply::Failed { .. } => &mut stats.unknown,
+                CrdtReply::NoResponse => &mut stats.unanswered,
             } += 1;
         }
     }
 
-    /// Everything, key by key and place by place.
-    pub fn laid_out<'a>(&'a self, in_session: &'a BTreeSet<u32>) -> BTreeMap<&'a str, Key<'a>> {
-        let mut keys: BTreeMap<&str, Key<'a>> = BTreeMap::new();
-        for ask in &self.asks {
-            let key = keys.entry(&ask.key).or_default();
-            key.asks.push(ask);
-            for touch in &ask.touches {
-                key.places.entry(&touch.place).or_default();
+    /// Groups all events by key and field.
+    pub fn by_key<'a>(
+        &'a self,
+        in_session: &'a BTreeSet<u32>,
+    ) -> BTreeMap<&'a str, CrdtKeyHistory<'a>> {
+        let mut keys: BTreeMap<&str, CrdtKeyHistory<'a>> = BTreeMap::new();
+        for request in &self.requests {
+            let key = keys.entry(&request.key).or_default();
+            key.requests.push(request);
+            for update in &request.updates {
+                key.fields.entry(&update.path).or_default();
             }
         }
-        for (name, kept) in &self.kept {
-            keys.entry(name).or_default().kept = kept;
+        for (name, replicas) in &self.replicas {
+            keys.entry(name).or_default().replicas = replicas;
         }
         for key in keys.values_mut() {
             key.in_session = Some(in_session);
-            for ask in &key.asks {
-                for touch in &ask.touches {
-                    for (place, acts) in &mut key.places {
-                        let cleared = touch.deed == Deed::Clear && is_below(place, &touch.place);
-                        if *place == touch.place || cleared {
-                            acts.push((*ask, &touch.deed));
+            for request in &key.requests {
+                for update in &request.updates {
+                    for (path, actions) in &mut key.fields {
+                        let cleared =
+                            update.action == CrdtAction::Clear && is_below(path, &update.path);
+                        if *path == update.path || cleared {
+                            actions.push((*request, &update.action));
                         }
                     }
                 }
@@ -191,49 +210,55 @@ impl KindBooks {
     }
 }
 
-/// All that was heard of one key.
+/// All events of one key.
 #[derive(Default)]
-pub(crate) struct Key<'a> {
-    /// In order.
-    pub asks: Vec<&'a Ask>,
-    /// What was done to each place, in order. What clears a whole is done to each place in it.
-    pub places: BTreeMap<&'a str, Vec<Act<'a>>>,
-    /// What disks hold in the end.
-    pub kept: &'a [Keeps],
-    /// Who works in a session.
+pub(crate) struct CrdtKeyHistory<'a> {
+    /// The operations, in start order.
+    pub requests: Vec<&'a CrdtEntry>,
+    /// The actions on each field, in order. Clearing a map also applies to each field in it.
+    pub fields: BTreeMap<&'a str, Vec<FieldActionRef<'a>>>,
+    /// The final replica states.
+    pub replicas: &'a [CrdtReplicaState],
+    /// The clients that use session guarantees.
     pub in_session: Option<&'a BTreeSet<u32>>,
 }
 
-impl<'a> Key<'a> {
-    /// All answers, and what they show of a place; nothing: they leave it out.
-    pub fn reads(&self, place: &'a str) -> impl Iterator<Item = (&'a Ask, Option<&'a Shown>)> {
-        self.asks.iter().filter_map(move |ask| match &ask.reply {
-            Told::Found { shown, .. } => Some((*ask, at(shown, place))),
-            Told::Stored { .. } | Told::Failed { .. } | Told::Silence => None,
+impl<'a> CrdtKeyHistory<'a> {
+    /// Returns all successful reads, each with the value of the field if it is present.
+    pub fn reads(
+        &self,
+        path: &'a str,
+    ) -> impl Iterator<Item = (&'a CrdtEntry, Option<&'a CrdtValue>)> {
+        self.requests.iter().filter_map(move |request| match &request.reply {
+            CrdtReply::Found { fields: values, .. } => Some((*request, value_at(values, path))),
+            CrdtReply::Stored { .. } | CrdtReply::Failed { .. } | CrdtReply::NoResponse => None,
         })
     }
 
-    /// Whether whoever asks works in a session.
-    pub fn is_in_session(&self, ask: &Ask) -> bool {
-        self.in_session.is_some_and(|all| all.contains(&ask.session))
+    /// Returns true if the operation's client uses session guarantees.
+    pub fn is_in_session(&self, request: &CrdtEntry) -> bool {
+        self.in_session.is_some_and(|all| all.contains(&request.session))
     }
 
-    /// What owners hold of a place in the end.
-    pub fn finals(&self, place: &'a str) -> impl Iterator<Item = (u32, Option<&'a Shown>)> {
-        let readable = self.kept.iter().filter(|keeps| keeps.owner && keeps.readable);
-        readable.map(move |keeps| (keeps.node, at(&keeps.shown, place)))
+    /// Returns the final value of the field on each owner with a readable record.
+    pub fn final_values(
+        &self,
+        path: &'a str,
+    ) -> impl Iterator<Item = (u32, Option<&'a CrdtValue>)> {
+        let readable = self.replicas.iter().filter(|replica| replica.owner && replica.readable);
+        readable.map(move |replica| (replica.node, value_at(&replica.fields, path)))
     }
 }
 
-/// What stands at a place.
-pub(crate) fn at<'a>(shown: &'a [(String, Shown)], place: &str) -> Option<&'a Shown> {
-    shown.iter().find(|(name, _)| name == place).map(|(_, shown)| shown)
+/// Returns the value at `path`, if present.
+pub(crate) fn value_at<'a>(values: &'a [(String, CrdtValue)], path: &str) -> Option<&'a CrdtValue> {
+    values.iter().find(|(name, _)| name == path).map(|(_, values)| values)
 }
 
-fn is_below(place: &str, above: &str) -> bool {
-    place != above
+fn is_below(path: &str, above: &str) -> bool {
+    path != above
         && match above {
             "" => true,
-            above => place.strip_prefix(above).is_some_and(|rest| rest.starts_with('/')),
+            above => path.strip_prefix(above).is_some_and(|rest| rest.starts_with('/')),
         }
 }

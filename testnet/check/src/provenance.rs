@@ -1,143 +1,162 @@
-//! Which writes had been shown which values: the one fact that decides what may, and what must, be replaced.
+//! Tracks which writes had observed which values. This determines which values may or must be
+//! superseded.
 //!
-//! A write's context came from an answer. A read's answer shows its values. A write's answer shows what the writer had seen,
-//! and the write itself. So contexts form chains:
+//! A write's context comes from a response. The response to a read covers its values. The response
+//! to a write covers that write and everything it had observed. Contexts therefore form chains:
 //!
 //! ```text
-//! get 4 shows {1, 2} ◄── put 5 ◄── put 6          put 6 covers 5, and all that 5 covered: 1 and 2
-//!                    ◄── delete 7                 and so does whoever has read 6
+//! get 4 reads {1, 2} ◄── put 5 ◄── put 6          put 6 covers 5, and all that 5 covered: 1 and 2
+//!                    ◄── delete 7                 and so does any write after a read of 6
 //! ```
 //!
-//! Writing down for each write all it covers would be quadratic: a chain of a thousand puts covers half a million. We go the
-//! other way, **from the last moment to the first**, and each answer asks only who followed *directly*: when a beginning is
-//! reached, everything that could have covered it has already been looked at, and has handed down what it knows.
+//! Storing the covered set of each write would be quadratic: a chain of a thousand puts covers half
+//! a million values. Instead the history is processed **in reverse**, and each response records
+//! only its direct successors. When the start of a write is reached, everything that covers it has
+//! already been processed.
 
 use std::collections::BTreeMap;
 
 use crate::{
-    history::{Dot, Value, What},
-    history_index::{Entry, Fate, HistoryIndex, Moment, NEVER, Place},
+    history::{HistoryDot, RegisterOperation, ValueId},
+    history_index::{EntryIndex, EventTime, HistoryIndex, NEVER, RegisterEntry, WriteCertainty},
     verdict::Findings,
 };
 
-/// Since when something is known, and through which write.
-pub(crate) type Since = (Moment, Place);
+/// The time from which a fact is known, and the write that established it.
+pub(crate) type KnownSince = (EventTime, EntryIndex);
 
-/// Not known, ever.
-pub(crate) const UNKNOWN: Since = (NEVER, Place::MAX);
+/// Marks a fact that is never known.
+pub(crate) const UNKNOWN: KnownSince = (NEVER, EntryIndex::MAX);
 
-/// Since when each value is covered by something known.
-pub(crate) struct Covered {
-    /// By place of the put.
-    values: Vec<Since>,
-    /// By value and event, as it was shown. A put that was carried out twice has two, and a write may have seen one of them.
-    shown: BTreeMap<(Value, Dot), Since>,
+/// The time from which each value is superseded by a known write.
+pub(crate) struct SupersededValues {
+    /// Indexed by the put's entry.
+    values: Vec<KnownSince>,
+    /// By value and dot. A put that was executed twice has two dots, and a write may have observed
+    /// only one.
+    by_dot: BTreeMap<(ValueId, HistoryDot), KnownSince>,
 }
 
-impl Covered {
-    /// `known` says of a write since when it is known, by itself. What covers it makes it known too.
-    pub fn new(books: &HistoryIndex, found: &mut Findings, known: impl Fn(Place) -> Since) -> Self {
-        let mut values = vec![UNKNOWN; books.entries.len()];
-        let mut followed = vec![UNKNOWN; books.entries.len()];
-        let mut shown = BTreeMap::new();
-        for (place, is_end) in books.moments.iter().rev().copied() {
-            found.step();
-            let entry = &books.entries[place];
-            match (entry.what, is_end) {
-                (What::Get, true) if followed[place] != UNKNOWN => {
-                    for pair in entry.found() {
-                        found.step();
-                        let since = shown.entry(*pair).or_insert(UNKNOWN);
-                        *since = (*since).min(followed[place]);
-                        if let Some(writer) = books.writer(entry.key, pair.0) {
-                            values[writer] = values[writer].min(followed[place]);
+impl SupersededValues {
+    /// `known` returns the time from which a write itself is known. A write also becomes known
+    /// through any write that covers it.
+    pub fn new(
+        history: &HistoryIndex,
+        findings: &mut Findings,
+        known: impl Fn(EntryIndex) -> KnownSince,
+    ) -> Self {
+        let mut values = vec![UNKNOWN; history.entries.len()];
+        let mut followed = vec![UNKNOWN; history.entries.len()];
+        let mut by_dot = BTreeMap::new();
+        for (index, is_end) in history.timeline.iter().rev().copied() {
+            findings.step();
+            let entry = &history.entries[index];
+            match (entry.operation, is_end) {
+                (RegisterOperation::Get, true) if followed[index] != UNKNOWN => {
+                    for pair in entry.read_values() {
+                        findings.step();
+                        let since = by_dot.entry(*pair).or_insert(UNKNOWN);
+                        *since = (*since).min(followed[index]);
+                        if let Some(writer) = history.writer(entry.key, pair.0) {
+                            values[writer] = values[writer].min(followed[index]);
                         }
                     }
                 }
-                (What::Get, true | false) => {}
-                (What::Put | What::Delete, true) => {
-                    values[place] = values[place].min(followed[place]);
-                    if let Some(dot) = entry.dot().filter(|_| followed[place] != UNKNOWN) {
-                        let since = shown.entry((entry.op, dot)).or_insert(UNKNOWN);
-                        *since = (*since).min(followed[place]);
+                (RegisterOperation::Get, true | false) => {}
+                (RegisterOperation::Put | RegisterOperation::Delete, true) => {
+                    values[index] = values[index].min(followed[index]);
+                    if let Some(dot) = entry.dot().filter(|_| followed[index] != UNKNOWN) {
+                        let since = by_dot.entry((entry.op, dot)).or_insert(UNKNOWN);
+                        *since = (*since).min(followed[index]);
                     }
                 }
-                (What::Put | What::Delete, false) => {
-                    if let Some(source) = entry.seen {
-                        let since = known(place).min(values[place]);
+                (RegisterOperation::Put | RegisterOperation::Delete, false) => {
+                    if let Some(source) = entry.context_from {
+                        let since = known(index).min(values[index]);
                         followed[source] = followed[source].min(since);
                     }
                 }
             }
         }
-        Covered { values, shown }
+        SupersededValues { values, by_dot }
     }
 
-    /// Since when this put's value is covered, whatever event it has.
-    pub fn value(&self, put: Place) -> Option<Since> {
+    /// Returns the time from which the put's value is superseded, under any dot.
+    pub fn value(&self, put: EntryIndex) -> Option<KnownSince> {
         Some(self.values[put]).filter(|since| *since != UNKNOWN)
     }
 
-    /// Since when this value under this event is covered.
-    pub fn shown(&self, pair: (Value, Dot)) -> Option<Since> {
-        self.shown.get(&pair).copied()
+    /// Returns the time from which this value with this dot is superseded.
+    pub fn value_with_dot(&self, pair: (ValueId, HistoryDot)) -> Option<KnownSince> {
+        self.by_dot.get(&pair).copied()
     }
 }
 
-/// When each value may first have been replaced: when a write began that had been shown it. Writes that were called `not
-/// applied` replace nothing.
-pub(crate) struct MayGo {
-    values: Vec<Moment>,
-    followed: Vec<Moment>,
+/// The earliest time at which each value may have been superseded: the start of the first write
+/// that had observed it. Writes reported as `not applied` supersede nothing.
+pub(crate) struct ReplacementTimes {
+    values: Vec<EventTime>,
+    followed: Vec<EventTime>,
 }
 
-impl MayGo {
-    pub fn new(books: &HistoryIndex, found: &mut Findings) -> Self {
-        let mut followed = vec![NEVER; books.entries.len()];
-        for entry in books.entries.iter().filter(|entry| entry.is_write()) {
-            found.step();
-            if let Some(source) = entry.seen.filter(|_| entry.fate() != Fate::Never) {
-                followed[source] = followed[source].min(entry.begun);
+impl ReplacementTimes {
+    pub fn new(history: &HistoryIndex, findings: &mut Findings) -> Self {
+        let mut followed = vec![NEVER; history.entries.len()];
+        for entry in history.entries.iter().filter(|entry| entry.is_write()) {
+            findings.step();
+            if let Some(source) =
+                entry.context_from.filter(|_| entry.outcome() != WriteCertainty::NotApplied)
+            {
+                followed[source] = followed[source].min(entry.started);
             }
         }
         let mut values = followed.clone();
-        for (entry, followed) in books.entries.iter().zip(&followed) {
+        for (entry, followed) in history.entries.iter().zip(&followed) {
             if *followed != NEVER {
-                for (value, _) in entry.found() {
-                    found.step();
-                    if let Some(writer) = books.writer(entry.key, *value) {
+                for (value, _) in entry.read_values() {
+                    findings.step();
+                    if let Some(writer) = history.writer(entry.key, *value) {
                         values[writer] = values[writer].min(*followed);
                     }
                 }
             }
         }
-        MayGo { values, followed }
+        ReplacementTimes { values, followed }
     }
 
-    /// [`NEVER`] if nobody who began a write had been shown it.
-    pub fn since(&self, put: Place) -> Moment {
+    /// Returns [`NEVER`] if no write had observed the put.
+    pub fn since(&self, put: EntryIndex) -> EventTime {
         self.values[put]
     }
 
-    /// The values that may go because of this write and of none before it.
-    pub fn first_replaced_by(&self, books: &HistoryIndex, entry: &Entry) -> Vec<Place> {
-        let Some(source) = entry.seen.filter(|source| self.followed[*source] == entry.begun) else {
+    /// Returns the puts that this write is the first to supersede.
+    pub fn first_replaced_by(
+        &self,
+        history: &HistoryIndex,
+        entry: &RegisterEntry,
+    ) -> Vec<EntryIndex> {
+        let Some(source) =
+            entry.context_from.filter(|source| self.followed[*source] == entry.started)
+        else {
             return Vec::new();
         };
-        directly_shown(books, source)
+        directly_observed(history, source)
             .into_iter()
-            .filter_map(|(value, _)| books.writer(entry.key, value))
-            .filter(|put| self.values[*put] == entry.begun)
+            .filter_map(|(value, _)| history.writer(entry.key, value))
+            .filter(|put| self.values[*put] == entry.started)
             .collect()
     }
 }
 
-/// What an answer shows by itself: a read its values, a put its own.
-pub(crate) fn directly_shown(books: &HistoryIndex, source: Place) -> Vec<(Value, Dot)> {
-    let entry = &books.entries[source];
-    match (entry.what, entry.dot()) {
-        (What::Get, _) => entry.found().to_vec(),
-        (What::Put, Some(dot)) => vec![(entry.op, dot)],
-        (What::Put | What::Delete, _) => Vec::new(),
+/// Returns the values that a response covers directly: those of a read, or a put's own value.
+pub(crate) fn directly_observed(
+    history: &HistoryIndex,
+    source: EntryIndex,
+) -> Vec<(ValueId, HistoryDot)> {
+    let entry = &history.entries[source];
+    match (entry.operation, entry.dot()) {
+        (RegisterOperation::Get, _) => entry.read_values().to_vec(),
+        (RegisterOperation::Put, Some(dot)) => vec![(entry.op, dot)],
+        (RegisterOperation::Put | RegisterOperation::Delete, _) => Vec::new(),
     }
 }

@@ -1,104 +1,124 @@
-//! What was heard of strong keys.
+//! Indexes the operations on strong keys.
 
 use std::collections::BTreeMap;
 
 use crate::{
     history::{
-        Effect, Op,
-        strong::{Decided, Says, Wants, Wish},
+        FailureEffect, Op,
+        strong::{StrongCompletion, StrongInvocation, StrongOperation, StrongResult},
     },
-    history_index::{Moment, NEVER, Nonsense},
-    verdict::Figures,
+    history_index::{EventTime, InvalidHistory, NEVER},
+    verdict::CheckStats,
 };
 
-/// One operation.
-pub(crate) struct Act {
+/// One operation on a strong key.
+pub(crate) struct StrongEntry {
     pub op: Op,
-    /// The first operation of the same transaction; itself, if it is none.
+    /// The first operation of its transaction, or its own ID.
     pub group: Op,
-    pub wish: Wish,
+    pub operation: StrongOperation,
     pub token: Option<u64>,
-    pub begun: Moment,
-    /// [`NEVER`] if no answer was heard.
-    pub ended: Moment,
-    pub reply: Says,
+    pub started: EventTime,
+    /// [`NEVER`] if no response was recorded.
+    pub ended: EventTime,
+    pub reply: StrongResult,
 }
 
-impl Act {
-    /// Whether it may have been done, or may still be, and nobody was told.
+impl StrongEntry {
+    /// Returns true if the outcome is unknown, so the operation has taken or may still take effect.
     pub fn is_open(&self) -> bool {
         match &self.reply {
-            Says::Failed { effect, .. } => *effect != Effect::NotApplied,
-            Says::Silence => true,
-            Says::Done { .. }
-            | Says::Met { .. }
-            | Says::NotMet { .. }
-            | Says::Outdated
-            | Says::Found { .. } => false,
+            StrongResult::Failed { effect, .. } => *effect != FailureEffect::NotApplied,
+            StrongResult::NoResponse => true,
+            StrongResult::Done { .. }
+            | StrongResult::Met { .. }
+            | StrongResult::NotMet { .. }
+            | StrongResult::Outdated
+            | StrongResult::Found { .. } => false,
         }
     }
 }
 
-/// By key all that was wanted, in order.
+/// The operations on each strong key, in start order.
 #[derive(Default)]
-pub(crate) struct StrongBooks {
-    pub keys: BTreeMap<String, Vec<Act>>,
-    places: BTreeMap<Op, (String, usize)>,
-    now: Moment,
+pub(crate) struct StrongIndex {
+    pub keys: BTreeMap<String, Vec<StrongEntry>>,
+    positions: BTreeMap<Op, (String, usize)>,
+    now: EventTime,
 }
 
-impl StrongBooks {
-    pub fn want(&mut self, wants: &Wants) -> Result<(), Nonsense> {
-        if let Some((last, _)) = self.places.last_key_value().filter(|(last, _)| **last >= wants.op)
+impl StrongIndex {
+    pub fn record_invocation(
+        &mut self,
+        invocation: &StrongInvocation,
+    ) -> Result<(), InvalidHistory> {
+        if let Some((last, _)) =
+            self.positions.last_key_value().filter(|(last, _)| **last >= invocation.op)
         {
-            return Err(Nonsense::NotRising { op: wants.op, last: *last });
+            return Err(InvalidHistory::NotIncreasing { op: invocation.op, last: *last });
         }
-        let acts = self.keys.entry(wants.key.clone()).or_default();
-        self.places.insert(wants.op, (wants.key.clone(), acts.len()));
+        let entries = self.keys.entry(invocation.key.clone()).or_default();
+        self.positions.insert(invocation.op, (invocation.key.clone(), entries.len()));
         self.now += 1;
-        let Wants { op, wish, with, token, .. } = *wants;
-        let (group, begun, reply) = (with.unwrap_or(op), self.now, Says::Silence);
-        acts.push(Act { op, group, wish, token, begun, ended: NEVER, reply });
+        let StrongInvocation { op, operation, transaction, token, .. } = *invocation;
+        let (group, started, reply) =
+            (transaction.unwrap_or(op), self.now, StrongResult::NoResponse);
+        entries.push(StrongEntry { op, group, operation, token, started, ended: NEVER, reply });
         Ok(())
     }
 
-    pub fn decide(&mut self, decided: &Decided) -> Result<(), Nonsense> {
-        let (key, place) = self.places.get(&decided.op).ok_or(Nonsense::NotBegun(decided.op))?;
-        let act = &mut self.keys.get_mut(key).expect("it was wanted")[*place];
-        if act.ended != NEVER {
-            return Err(Nonsense::AnsweredTwice(decided.op));
+    pub fn record_completion(
+        &mut self,
+        completion: &StrongCompletion,
+    ) -> Result<(), InvalidHistory> {
+        let (key, index) =
+            self.positions.get(&completion.op).ok_or(InvalidHistory::NotStarted(completion.op))?;
+        let entry =
+            &mut self.keys.get_mut(key).expect("the key was recorded with the invocation")[*index];
+        if entry.ended != NEVER {
+            return Err(InvalidHistory::DuplicateResponse(completion.op));
         }
-        let is_read = act.wish == Wish::Get;
-        match &decided.reply {
-            Says::Found { .. } if !is_read => return Err(Nonsense::WrongAnswer(decided.op)),
-            Says::Done { .. } | Says::Met { .. } | Says::NotMet { .. } | Says::Outdated
+        let is_read = entry.operation == StrongOperation::Get;
+        match &completion.reply {
+            StrongResult::Found { .. } if !is_read => {
+                return Err(InvalidHistory::MismatchedResponse(completion.op));
+            }
+            StrongResult::Done { .. }
+            | StrongResult::Met { .. }
+            | StrongResult::NotMet { .. }
+            | StrongResult::Outdated
                 if is_read =>
             {
-                return Err(Nonsense::WrongAnswer(decided.op));
+                return Err(InvalidHistory::MismatchedResponse(completion.op));
             }
             _ => {}
         }
         self.now += 1;
-        (act.ended, act.reply) = (self.now, decided.reply.clone());
+        (entry.ended, entry.reply) = (self.now, completion.reply.clone());
         Ok(())
     }
 
-    pub fn count(&self, figures: &mut Figures) {
-        figures.keys += self.keys.len() as u64;
-        for act in self.keys.values().flatten() {
-            figures.operations += 1;
-            *match act.wish {
-                Wish::Get | Wish::Check(_) => &mut figures.gets,
-                Wish::Put(_) | Wish::Delete(_) | Wish::Add(_) => &mut figures.changes,
-            } += 1;
-            *match &act.reply {
-                Says::Done { .. } | Says::Met { .. } | Says::NotMet { .. } | Says::Outdated => {
-                    &mut figures.acknowledged
+    pub fn count(&self, stats: &mut CheckStats) {
+        stats.keys += self.keys.len() as u64;
+        for entry in self.keys.values().flatten() {
+            stats.operations += 1;
+            *match entry.operation {
+                StrongOperation::Get | StrongOperation::Check(_) => &mut stats.gets,
+                StrongOperation::Put(_) | StrongOperation::Delete(_) | StrongOperation::Add(_) => {
+                    &mut stats.changes
                 }
-                Says::Found { .. } => &mut figures.reads,
-                Says::Failed { effect: Effect::NotApplied, .. } => &mut figures.not_applied,
-                Says::Failed { .. } => &mut figures.unknown,
-                Says::Silence => &mut figures.silent,
+            } += 1;
+            *match &entry.reply {
+                StrongResult::Done { .. }
+                | StrongResult::Met { .. }
+                | StrongResult::NotMet { .. }
+                | StrongResult::Outdated => &mut stats.acknowledged,
+                StrongResult::Found { .. } => &mut stats.reads,
+                StrongResult::Failed { effect: FailureEffect::NotApplied, .. } => {
+                    &mut stats.not_applied
+                }
+                StrongResult::Failed { .. } => &mut stats.unknown,
+                StrongResult::NoResponse => &mut stats.unanswered,
             } += 1;
         }
     }

@@ -1,4 +1,4 @@
-//! What the judges found.
+//! The results of checking a history.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -6,90 +6,90 @@ use serde::Serialize;
 
 use crate::history::Op;
 
-/// What is promised, one judge each.
+/// A property that the checker verifies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Promise {
-    /// Each certain put is alive in the end, or a write that had seen it took effect.
-    NothingLost,
-    /// The event of each certain write, also of a delete, is known in the end.
-    EventsKnown,
-    /// Only what was written is seen.
+pub enum Property {
+    /// Each certain put survives, or a write that observed it took effect.
+    NoLostWrites,
+    /// The final state contains the dot of each certain write, including deletes.
+    DotsRetained,
+    /// Only written values are read or stored.
     NoPhantom,
-    /// What a certain write has replaced does not come back.
+    /// A value superseded by a certain write does not reappear.
     NoResurrection,
-    /// No event is given to two writes, and a write is carried out once.
+    /// No two writes share a dot, and a write is executed once.
     DotsUnique,
-    /// What was called `not applied` is never seen.
-    ErrorsHonest,
-    /// A read whose answers overlap a write's acknowledgements sees it.
+    /// A write reported as `not applied` is never observed.
+    ErrorsAccurate,
+    /// A read observes every earlier write whose quorum it overlaps.
     ReadsSeeWrites,
-    /// Receipts show what was asked for.
-    ReceiptsTrue,
-    /// In the end all owners of a key hold the same, and nobody holds anything for them.
+    /// Receipts confirm the requested consistency levels.
+    ReceiptsAccurate,
+    /// In the final state all owners of a key agree, and no hints or orphaned copies remain.
     Convergence,
     /// A session sees its own writes.
     ReadYourWrites,
     /// A session never sees less than it has seen.
     MonotonicReads,
-    /// Who sees a write sees the earlier writes of its session.
+    /// A read that observes a write also observes the earlier writes of its session.
     MonotonicWrites,
-    /// Who sees a write sees what its session had read before.
+    /// A read that observes a write also observes what its session had read before.
     WritesFollowReads,
-    /// A counter counts what was counted, and each of it once.
+    /// A counter includes each increment exactly once.
     CountedOnce,
-    /// A strong key behaves as if there were one copy.
+    /// Operations on strong keys are linearizable.
     Linearizable,
 }
 
-impl Promise {
-    /// What sessions promise.
-    pub const OF_SESSIONS: [Promise; 4] = [
-        Promise::ReadYourWrites,
-        Promise::MonotonicReads,
-        Promise::MonotonicWrites,
-        Promise::WritesFollowReads,
+impl Property {
+    /// The four session guarantees.
+    pub const SESSION_GUARANTEES: [Property; 4] = [
+        Property::ReadYourWrites,
+        Property::MonotonicReads,
+        Property::MonotonicWrites,
+        Property::WritesFollowReads,
     ];
 }
 
-impl fmt::Display for Promise {
+impl fmt::Display for Property {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Promise::NothingLost => "no acknowledged write is lost",
-            Promise::EventsKnown => "every event of a write is known",
-            Promise::NoPhantom => "nobody sees what nobody wrote",
-            Promise::NoResurrection => "nothing comes back",
-            Promise::DotsUnique => "an event is given once",
-            Promise::ErrorsHonest => "errors are honest",
-            Promise::ReadsSeeWrites => "overlapping quorums see each other",
-            Promise::ReceiptsTrue => "receipts are true",
-            Promise::Convergence => "replicas converge",
-            Promise::ReadYourWrites => "a session reads its own writes",
-            Promise::MonotonicReads => "a session's reads never go back",
-            Promise::MonotonicWrites => "a session's writes are seen in order",
-            Promise::WritesFollowReads => "a session's writes follow its reads",
-            Promise::CountedOnce => "a counter counts each change once",
-            Promise::Linearizable => "a strong key has one value and one order",
+            Property::NoLostWrites => "no acknowledged write is lost",
+            Property::DotsRetained => "the dot of every write is retained",
+            Property::NoPhantom => "only written values are read",
+            Property::NoResurrection => "superseded values do not reappear",
+            Property::DotsUnique => "dots are unique",
+            Property::ErrorsAccurate => "errors are accurate",
+            Property::ReadsSeeWrites => "overlapping quorums see each other",
+            Property::ReceiptsAccurate => "receipts are accurate",
+            Property::Convergence => "replicas converge",
+            Property::ReadYourWrites => "a session reads its own writes",
+            Property::MonotonicReads => "a session's reads are monotonic",
+            Property::MonotonicWrites => "a session's writes are seen in order",
+            Property::WritesFollowReads => "a session's writes follow its reads",
+            Property::CountedOnce => "a counter counts each change once",
+            Property::Linearizable => "strong keys are linearizable",
         })
     }
 }
 
-/// One broken promise.
+/// One violation of a property.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Violation {
-    /// Which.
-    pub promise: Promise,
-    /// Of which key, unless it speaks of a node.
+pub struct PropertyViolation {
+    /// The violated property.
+    pub property: Property,
+    /// The affected key, unless the violation concerns a node or several keys.
     pub key: Option<String>,
-    /// The operations it is about; the first is the one that was wronged.
+    /// The operations involved. The first is the one that was affected.
     pub operations: Vec<Op>,
-    /// What was seen, in one sentence without its subject.
-    pub says: String,
+    /// A description of the anomaly.
+    pub description: String,
 }
 
-impl fmt::Display for Violation {
+impl fmt::Display for PropertyViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: ", self.promise)?;
+        write!(f, "{}: ", self.property)?;
         if let Some(key) = &self.key {
             write!(f, "key {key}, ")?;
         }
@@ -101,113 +101,118 @@ impl fmt::Display for Violation {
                 write!(f, "operations {}: ", numbers.join(", "))?;
             }
         }
-        f.write_str(&self.says)
+        f.write_str(&self.description)
     }
 }
 
-/// What was judged: a history that says little proves little.
+/// Counts of what was checked. A history with few operations is weak evidence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Figures {
-    /// Operations begun.
+pub struct CheckStats {
+    /// Operations started.
     pub operations: u64,
-    /// Of those, puts.
+    /// Register puts started.
     pub puts: u64,
-    /// Of those, deletes.
+    /// Register deletes started.
     pub deletes: u64,
-    /// Of those, changes of values that are no registers.
+    /// Updates of CRDT values and strong keys started.
     pub changes: u64,
-    /// Of those, reads.
+    /// Reads started.
     pub gets: u64,
     /// Writes acknowledged.
     pub acknowledged: u64,
-    /// Reads answered.
+    /// Successful reads.
     pub reads: u64,
-    /// Of those, reads that had to see something.
-    pub promised_reads: u64,
-    /// Failed operations that were called `not applied`.
+    /// Reads that were required to observe at least one write.
+    pub guaranteed_reads: u64,
+    /// Failed operations reported as `not applied`.
     pub not_applied: u64,
     /// Failed writes known to be fsynced somewhere.
     pub applied: u64,
-    /// Failed operations of which nobody knows.
+    /// Failed operations with an unknown outcome.
     pub unknown: u64,
-    /// Operations never answered.
-    pub silent: u64,
-    /// Writes that were excused.
+    /// Operations without a response.
+    pub unanswered: u64,
+    /// Exempt operations.
     pub exempt: u64,
-    /// Keys.
+    /// Distinct keys.
     pub keys: u64,
-    /// Records compared in the end.
-    pub held: u64,
-    /// How much the judges looked at: grows with the history and not faster.
+    /// Replica records compared in the final state.
+    pub records_compared: u64,
+    /// The work done by the checks, which grows linearly with the history.
     pub steps: u64,
 }
 
-/// The judges' verdict.
+/// The result of checking a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Verdict {
-    /// Whether the history goes on until the cluster had settled. If not, nothing is said about the end: neither about what
-    /// was lost nor about convergence.
-    pub is_settled: bool,
-    /// Broken promises, at most [`Verdict::SHOWN_MAX`] of each.
-    pub violations: Vec<Violation>,
-    /// How often each promise was broken. Promises that were kept are not listed.
-    pub broken: BTreeMap<Promise, u64>,
-    /// What was judged.
-    pub figures: Figures,
-    /// What was broken on purpose meanwhile, by kind; empty if the history does not say.
+pub struct CheckResult {
+    /// Whether the history includes the final state. Without it, lost writes and convergence are
+    /// not checked.
+    pub has_final_state: bool,
+    /// The violations, at most [`CheckResult::MAX_VIOLATIONS`] per property.
+    pub violations: Vec<PropertyViolation>,
+    /// The number of violations of each violated property.
+    pub violation_counts: BTreeMap<Property, u64>,
+    /// Counts of what was checked.
+    pub stats: CheckStats,
+    /// The number of injected faults by kind, if the history records them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub faults: BTreeMap<String, u64>,
 }
 
-impl Verdict {
-    /// So many violations of each promise are kept; all are counted. Who reads a hundred does not want the rest.
-    pub const SHOWN_MAX: u64 = 100;
+impl CheckResult {
+    /// The maximum number of violations stored per property. All violations are counted.
+    pub const MAX_VIOLATIONS: u64 = 100;
 
-    /// Whether every promise was kept.
+    /// Returns true if no property was violated.
     pub fn is_clean(&self) -> bool {
-        self.broken.is_empty()
+        self.violation_counts.is_empty()
     }
 
-    /// The violation that came first: the one whose wronged operation began first. Those that name no operation were only
-    /// seen in the end, and come last.
-    pub fn first(&self) -> Option<&Violation> {
-        let when = |violation: &&Violation| violation.operations.first().copied();
+    /// Returns the violation whose affected operation started first. Violations without an
+    /// operation come from the final state and sort last.
+    pub fn first(&self) -> Option<&PropertyViolation> {
+        let when = |violation: &&PropertyViolation| violation.operations.first().copied();
         self.violations.iter().min_by_key(|violation| when(violation).unwrap_or(Op::MAX))
     }
 
-    /// Violations that were counted and not kept.
-    pub fn not_shown(&self) -> u64 {
-        self.broken.values().sum::<u64>() - self.violations.len() as u64
+    /// Returns the number of violations that were counted but not stored.
+    pub fn omitted_violations(&self) -> u64 {
+        self.violation_counts.values().sum::<u64>() - self.violations.len() as u64
     }
 }
 
-/// Where judges write down what they find.
+/// Accumulates the results of the checks.
 #[derive(Default)]
 pub(crate) struct Findings {
-    pub violations: Vec<Violation>,
-    pub broken: BTreeMap<Promise, u64>,
-    pub promised_reads: u64,
+    pub violations: Vec<PropertyViolation>,
+    pub violation_counts: BTreeMap<Property, u64>,
+    pub guaranteed_reads: u64,
     pub steps: u64,
 }
 
 impl Findings {
-    /// Called wherever a judge looks at something, so that a test can see how that grows.
+    /// Counts one unit of work, so that tests can verify the complexity.
     pub fn step(&mut self) {
         self.steps += 1;
     }
 
     pub fn add(
         &mut self,
-        promise: Promise,
+        property: Property,
         key: Option<&str>,
         operations: &[Op],
-        says: impl FnOnce() -> String,
+        description: impl FnOnce() -> String,
     ) {
-        let times = self.broken.entry(promise).or_default();
-        *times += 1;
-        if *times <= Verdict::SHOWN_MAX {
+        let count = self.violation_counts.entry(property).or_default();
+        *count += 1;
+        if *count <= CheckResult::MAX_VIOLATIONS {
             let (key, operations) = (key.map(str::to_owned), operations.to_vec());
-            self.violations.push(Violation { promise, key, operations, says: says() });
+            self.violations.push(PropertyViolation {
+                property,
+                key,
+                operations,
+                description: description(),
+            });
         }
     }
 }

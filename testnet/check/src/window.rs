@@ -1,13 +1,13 @@
-//! What happened around a violation: the operations of its key, in order, as a person reads them.
+//! Formats the operations on a key around a violation for a human reader.
 //!
 //! ```text
-//!       3.104212 s  session 4  put 812, after 790, w=2 dw=2      stored as n1:0:77, after 3.4 ms
+//!       3.104212 s  session 4  put 812 with context of 790      stored as n1:0:77, after 3.4 ms
 //!       3.110007 s  fault: n2 is killed
 //!   >   3.111930 s  session 9  get 815, r=2                      found 790 (n1:0:71), after 1.2 ms
 //! ```
 //!
-//! Those that the violation names are marked, and shown with a few before and after them. Faults stand between the operations,
-//! whatever key they met.
+//! The operations that the violation names are marked and shown with a few operations before and
+//! after them. All faults in that period are included.
 
 use std::{
     borrow::Borrow,
@@ -17,191 +17,227 @@ use std::{
 
 use crate::{
     history::{
-        Dot, Effect, Event, Held, Levels, Op, Reply, What,
-        kinds::{Asked, Deed, Keeps, Shown, Told, Touch},
-        strong::{If, Says, Wants, Wish},
+        FailureEffect, HistoryDot, HistoryEvent, Levels, Op, RegisterOperation, RegisterReplica,
+        RegisterReply,
+        kinds::{CrdtAction, CrdtReplicaState, CrdtReply, CrdtRequest, CrdtUpdate, CrdtValue},
+        strong::{StrongInvocation, StrongOperation, StrongPrecondition, StrongResult},
     },
-    verdict::Violation,
+    verdict::PropertyViolation,
 };
 
 /// The operations around a violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Window {
-    /// What it is about, in words; the key first.
-    pub about: String,
-    /// In order.
+pub struct ViolationContext {
+    /// A description of the violation, starting with the key.
+    pub summary: String,
+    /// The formatted events, in order.
     pub lines: Vec<String>,
 }
 
-/// Operations of the key that are shown before and after each that is marked.
-const AROUND: usize = 6;
+/// The number of operations shown before and after each marked one.
+const CONTEXT_OPERATIONS: usize = 6;
 
-/// Of a violation that names no operation, the last ones are shown.
-const LAST: usize = 20;
+/// The number of final operations shown for a violation that names none.
+const TRAILING_OPERATIONS: usize = 20;
 
-/// What is known of one moment of a history.
-struct Moment {
+/// An operation or a fault in the timeline.
+struct TimelineEntry {
     at_us: u64,
     op: Option<Op>,
-    says: String,
+    description: String,
     answer: Option<String>,
 }
 
-impl Window {
-    /// The window of this violation in its history; `events` are all of that. One of a node and no key has an empty one.
+impl ViolationContext {
+    /// Extracts the context of a violation from the complete history. It has no lines if the
+    /// violation has no key.
     #[must_use]
-    pub fn around<E: Borrow<Event>>(
-        violation: &Violation,
+    pub fn around<E: Borrow<HistoryEvent>>(
+        violation: &PropertyViolation,
         events: impl IntoIterator<Item = E>,
-    ) -> Window {
-        let mut gathered = Gathered::new(violation);
+    ) -> ViolationContext {
+        let mut collector = ContextCollector::new(violation);
         for event in events {
-            gathered.hear(event.borrow());
+            collector.observe(event.borrow());
         }
-        gathered.window()
+        collector.window()
     }
 }
 
-impl fmt::Display for Window {
+impl fmt::Display for ViolationContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.about)?;
+        f.write_str(&self.summary)?;
         self.lines.iter().try_for_each(|line| write!(f, "\n  {line}"))
     }
 }
 
-/// What belongs to one key, while a history is read.
-struct Gathered<'v> {
-    violation: &'v Violation,
-    moments: Vec<Moment>,
-    /// Where an operation stands in there.
-    places: BTreeMap<Op, usize>,
+/// Collects the events of the violation's key while a history is read.
+struct ContextCollector<'v> {
+    violation: &'v PropertyViolation,
+    entries: Vec<TimelineEntry>,
+    /// The index of each operation in `entries`.
+    positions: BTreeMap<Op, usize>,
     end: Vec<String>,
 }
 
-impl<'v> Gathered<'v> {
-    fn new(violation: &'v Violation) -> Self {
-        let (moments, places, end) = (Vec::new(), BTreeMap::new(), Vec::new());
-        Gathered { violation, moments, places, end }
+impl<'v> ContextCollector<'v> {
+    fn new(violation: &'v PropertyViolation) -> Self {
+        let (entries, positions, end) = (Vec::new(), BTreeMap::new(), Vec::new());
+        ContextCollector { violation, entries, positions, end }
     }
 
-    /// A violation in a place of a map names the key and the place.
+    /// Matches the violation's key, which may be followed by a field path.
     fn is_about(&self, key: &str) -> bool {
-        let about = self.violation.key.as_deref().and_then(|about| about.strip_prefix(key));
-        about.is_some_and(|place| place.is_empty() || place.starts_with(" at "))
+        let rest = self.violation.key.as_deref().and_then(|rest| rest.strip_prefix(key));
+        rest.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with(" at "))
     }
 
-    fn hear(&mut self, event: &Event) {
+    fn observe(&mut self, event: &HistoryEvent) {
         match event {
-            Event::Begin { op, at_us, session, key, what, seen, with } if self.is_about(key) => {
-                self.begins(*op, *at_us, question(*op, *session, *what, *seen, with));
+            HistoryEvent::Begin {
+                op,
+                at_us,
+                session,
+                key,
+                operation,
+                context_from,
+                levels: quorum,
+            } if self.is_about(key) => {
+                self.record_start(
+                    *op,
+                    *at_us,
+                    format_request(*op, *session, *operation, *context_from, quorum),
+                );
             }
-            Event::End { op, at_us, reply } => self.ends(*op, *at_us, || answer(reply)),
-            Event::Asked(asked) if self.is_about(&asked.key) => {
-                self.begins(asked.op, asked.at_us, asks(asked));
+            HistoryEvent::End { op, at_us, reply } => {
+                self.record_end(*op, *at_us, || format_reply(reply))
             }
-            Event::Answered(answered) => {
-                self.ends(answered.op, answered.at_us, || tells(&answered.reply));
+            HistoryEvent::CrdtBegin(request) if self.is_about(&request.key) => {
+                self.record_start(request.op, request.at_us, format_crdt_request(request));
             }
-            Event::Wants(wants) if self.is_about(&wants.key) => {
-                let Wants { op, at_us, session, wish, token, .. } = wants;
-                let lock = token.map_or(String::new(), |token| format!(" with token {token}"));
-                let wished = wished(*op, *wish);
-                self.begins(*op, *at_us, format!("session {session:<3} {wished}{lock}"));
+            HistoryEvent::CrdtEnd(response) => {
+                self.record_end(response.op, response.at_us, || format_crdt_reply(&response.reply));
             }
-            Event::Decided(decided) => {
-                self.ends(decided.op, decided.at_us, || said(&decided.reply));
+            HistoryEvent::StrongBegin(invocation) if self.is_about(&invocation.key) => {
+                let StrongInvocation { op, at_us, session, operation, token, .. } = invocation;
+                let lock =
+                    token.map_or(String::new(), |token| format!(" with fencing token {token}"));
+                let text = format_strong_operation(*op, *operation);
+                self.record_start(*op, *at_us, format!("session {session:<3} {text}{lock}"));
             }
-            Event::Exempt { op, why } if self.places.contains_key(op) => {
-                let place = self.places[op];
-                self.moments[place].says += &format!(" (excused: {why})");
+            HistoryEvent::StrongEnd(completion) => {
+                self.record_end(completion.op, completion.at_us, || {
+                    format_strong_result(&completion.reply)
+                });
             }
-            Event::Fault { at_us, says, .. } => {
-                let says = format!("fault: {says}");
-                self.moments.push(Moment { at_us: *at_us, op: None, says, answer: None });
+            HistoryEvent::Exempt { op, reason } if self.positions.contains_key(op) => {
+                let position = self.positions[op];
+                self.entries[position].description += &format!(" (exempt: {reason})");
             }
-            Event::Held(held) if self.is_about(&held.key) => self.end.push(holds(held)),
-            Event::Keeps(keeps) if self.is_about(&keeps.key) => self.end.push(keeps_what(keeps)),
-            Event::Begin { .. }
-            | Event::Asked(_)
-            | Event::Wants(_)
-            | Event::Exempt { .. }
-            | Event::Held(_)
-            | Event::Keeps(_)
-            | Event::Settled { .. }
-            | Event::Hints { .. }
-            | Event::Format(_)
-            | Event::InSession { .. } => {}
+            HistoryEvent::Fault { at_us, description, .. } => {
+                let description = format!("fault: {description}");
+                self.entries.push(TimelineEntry {
+                    at_us: *at_us,
+                    op: None,
+                    description,
+                    answer: None,
+                });
+            }
+            HistoryEvent::Replica(record) if self.is_about(&record.key) => {
+                self.end.push(format_replica(record))
+            }
+            HistoryEvent::CrdtReplica(replica) if self.is_about(&replica.key) => {
+                self.end.push(format_crdt_replica(replica))
+            }
+            HistoryEvent::Begin { .. }
+            | HistoryEvent::CrdtBegin(_)
+            | HistoryEvent::StrongBegin(_)
+            | HistoryEvent::Exempt { .. }
+            | HistoryEvent::Replica(_)
+            | HistoryEvent::CrdtReplica(_)
+            | HistoryEvent::Converged { .. }
+            | HistoryEvent::Hints { .. }
+            | HistoryEvent::Format(_)
+            | HistoryEvent::InSession { .. } => {}
         }
     }
 
-    fn begins(&mut self, op: Op, at_us: u64, says: String) {
-        self.places.insert(op, self.moments.len());
-        self.moments.push(Moment { at_us, op: Some(op), says, answer: None });
+    fn record_start(&mut self, op: Op, at_us: u64, description: String) {
+        self.positions.insert(op, self.entries.len());
+        self.entries.push(TimelineEntry { at_us, op: Some(op), description, answer: None });
     }
 
-    fn ends(&mut self, op: Op, at_us: u64, answer: impl FnOnce() -> String) {
-        if let Some(place) = self.places.get(&op) {
-            let moment = &mut self.moments[*place];
-            let took = at_us.saturating_sub(moment.at_us);
+    fn record_end(&mut self, op: Op, at_us: u64, answer: impl FnOnce() -> String) {
+        if let Some(position) = self.positions.get(&op) {
+            let entry = &mut self.entries[*position];
+            let took = at_us.saturating_sub(entry.at_us);
             let (ms, us) = (took / 1000, took % 1000 / 100);
-            moment.answer = Some(format!("{}, after {ms}.{us} ms", answer()));
+            entry.answer = Some(format!("{}, after {ms}.{us} ms", answer()));
         }
     }
 
-    fn window(self) -> Window {
-        let Violation { promise, key, operations, says } = self.violation;
-        let about = match key {
-            Some(key) => format!("key {key}: {promise}: {says}"),
-            None => format!("{promise}: {says}"),
+    fn window(self) -> ViolationContext {
+        let PropertyViolation { property, key, operations, description } = self.violation;
+        let summary = match key {
+            Some(key) => format!("key {key}: {property}: {description}"),
+            None => format!("{property}: {description}"),
         };
         if key.is_none() {
-            return Window { about, lines: Vec::new() };
+            return ViolationContext { summary, lines: Vec::new() };
         }
         let marked: BTreeSet<Op> = operations.iter().copied().collect();
-        let shown = self.shown(&marked);
+        let visible = self.visible_positions(&marked);
         let mut lines = Vec::new();
-        let mut left_out = 0;
-        for (place, moment) in self.moments.iter().enumerate() {
-            if !shown.contains(&place) {
-                left_out += u64::from(moment.op.is_some());
+        let mut omitted = 0;
+        for (position, entry) in self.entries.iter().enumerate() {
+            if !visible.contains(&position) {
+                omitted += u64::from(entry.op.is_some());
                 continue;
             }
-            if left_out > 0 {
-                lines.push(format!("    ... {left_out} more operations of this key ..."));
-                left_out = 0;
+            if omitted > 0 {
+                lines.push(format!("    ... {omitted} more operations of this key ..."));
+                omitted = 0;
             }
-            lines.push(moment.line(moment.op.is_some_and(|op| marked.contains(&op))));
+            lines.push(entry.line(entry.op.is_some_and(|op| marked.contains(&op))));
         }
-        if left_out > 0 {
-            lines.push(format!("    ... {left_out} more operations of this key ..."));
+        if omitted > 0 {
+            lines.push(format!("    ... {omitted} more operations of this key ..."));
         }
-        lines.extend(self.end.iter().map(|line| format!("    in the end: {line}")));
-        Window { about, lines }
+        lines.extend(self.end.iter().map(|line| format!("    final state: {line}")));
+        ViolationContext { summary, lines }
     }
 
-    /// Which moments: those around the marked ones, and what was broken between the first and the last of them.
-    fn shown(&self, marked: &BTreeSet<Op>) -> BTreeSet<usize> {
-        let of_key: Vec<usize> = self.places.values().copied().collect();
-        let mut shown = BTreeSet::new();
+    /// Returns the entries to show: the operations around the marked ones, and the faults among
+    /// them.
+    fn visible_positions(&self, marked: &BTreeSet<Op>) -> BTreeSet<usize> {
+        let key_positions: Vec<usize> = self.positions.values().copied().collect();
+        let mut visible = BTreeSet::new();
         let is_marked =
-            |place: &usize| self.moments[*place].op.is_some_and(|op| marked.contains(&op));
-        let marked = of_key.iter().enumerate().filter(|(_, place)| is_marked(place));
-        let mut ranges: Vec<(usize, usize)> =
-            marked.map(|(index, _)| (index.saturating_sub(AROUND), index + AROUND)).collect();
+            |position: &usize| self.entries[*position].op.is_some_and(|op| marked.contains(&op));
+        let marked = key_positions.iter().enumerate().filter(|(_, position)| is_marked(position));
+        let mut ranges: Vec<(usize, usize)> = marked
+            .map(|(index, _)| {
+                (index.saturating_sub(CONTEXT_OPERATIONS), index + CONTEXT_OPERATIONS)
+            })
+            .collect();
         if ranges.is_empty() {
-            ranges.push((of_key.len().saturating_sub(LAST), of_key.len()));
+            ranges.push((
+                key_positions.len().saturating_sub(TRAILING_OPERATIONS),
+                key_positions.len(),
+            ));
         }
         for (from, to) in ranges {
-            let some = &of_key[from.min(of_key.len())..(to + 1).min(of_key.len())];
+            let some =
+                &key_positions[from.min(key_positions.len())..(to + 1).min(key_positions.len())];
             let (Some(first), Some(last)) = (some.first(), some.last()) else { continue };
-            shown.extend(some);
-            shown.extend((*first..*last).filter(|place| self.moments[*place].op.is_none()));
+            visible.extend(some);
+            visible.extend((*first..*last).filter(|position| self.entries[*position].op.is_none()));
         }
-        shown
+        visible
     }
 }
 
-impl Moment {
+impl TimelineEntry {
     fn line(&self, is_marked: bool) -> String {
         let mark = if is_marked { '>' } else { ' ' };
         let (seconds, rest) = (self.at_us / 1_000_000, self.at_us % 1_000_000);
@@ -210,26 +246,35 @@ impl Moment {
             (None, Some(_)) => "  never answered".to_owned(),
             (None, None) => String::new(),
         };
-        format!("{mark} {seconds:>4}.{rest:06} s  {}{answer}", self.says)
+        format!("{mark} {seconds:>4}.{rest:06} s  {}{answer}", self.description)
     }
 }
 
-fn question(op: Op, session: u32, what: What, seen: Option<Op>, with: &Levels) -> String {
-    let what = match what {
-        What::Put => "put",
-        What::Delete => "delete",
-        What::Get => "get",
+fn format_request(
+    op: Op,
+    session: u32,
+    operation: RegisterOperation,
+    context_from: Option<Op>,
+    quorum: &Levels,
+) -> String {
+    let operation = match operation {
+        RegisterOperation::Put => "put",
+        RegisterOperation::Delete => "delete",
+        RegisterOperation::Get => "get",
     };
-    let seen = match (what, seen) {
+    let context_from = match (operation, context_from) {
         ("get", _) => String::new(),
-        (_, Some(seen)) => format!(" over what {seen} saw"),
-        (_, None) => " over nothing".to_owned(),
+        (_, Some(context_from)) => format!(" with context of {context_from}"),
+        (_, None) => " without context".to_owned(),
     };
-    format!("session {session:<3} {what} {op}{seen}, {}", levels(with, what == "get"))
+    format!(
+        "session {session:<3} {operation} {op}{context_from}, {}",
+        levels(quorum, operation == "get")
+    )
 }
 
-fn levels(with: &Levels, reads: bool) -> String {
-    let Levels { n, need, owners, durable, blocking } = with;
+fn levels(quorum: &Levels, reads: bool) -> String {
+    let Levels { n, need, owners, durable, blocking } = quorum;
     match (reads, blocking) {
         (true, false) => format!("n={n} r={need} pr={owners}:"),
         (true, true) => format!("n={n} r={need} pr={owners} blocking:"),
@@ -237,150 +282,158 @@ fn levels(with: &Levels, reads: bool) -> String {
     }
 }
 
-fn answer(reply: &Reply) -> String {
+fn format_reply(reply: &RegisterReply) -> String {
     match reply {
-        Reply::Stored { dot, untrue, .. } => {
-            let untrue = untrue.as_ref().map(|what| format!(", but {what}"));
-            format!("stored as {}{}", event(*dot), untrue.unwrap_or_default())
+        RegisterReply::Stored { dot, receipt_error, .. } => {
+            let receipt_error = receipt_error.as_ref().map(|problem| format!(", but {problem}"));
+            format!("stored as {}{}", format_dot(*dot), receipt_error.unwrap_or_default())
         }
-        Reply::Found { values, .. } if values.is_empty() => "found nothing".into(),
-        Reply::Found { values, .. } => format!("found {}", pairs(values)),
-        Reply::Failed { effect, code } => failed(*effect, code),
-        Reply::Silence => "no answer".into(),
+        RegisterReply::Found { values, .. } if values.is_empty() => "found nothing".into(),
+        RegisterReply::Found { values, .. } => format!("found {}", pairs(values)),
+        RegisterReply::Failed { effect, code } => failed(*effect, code),
+        RegisterReply::NoResponse => "no response".into(),
     }
 }
 
-fn asks(asked: &Asked) -> String {
-    let Asked { op, session, touches, context, with, .. } = asked;
-    if touches.is_empty() {
-        return format!("session {session:<3} get {op}, {}", levels(with, true));
+fn format_crdt_request(request: &CrdtRequest) -> String {
+    let CrdtRequest { op, session, updates, context, levels: quorum, .. } = request;
+    if updates.is_empty() {
+        return format!("session {session:<3} get {op}, {}", levels(quorum, true));
     }
-    let deeds: Vec<String> = touches.iter().map(deed).collect();
+    let actions: Vec<String> = updates.iter().map(format_update).collect();
     let context = match context {
-        Some(context) => format!(" over {}", spans(context)),
+        Some(context) => format!(" with context {}", spans(context)),
         None => String::new(),
     };
     format!(
         "session {session:<3} change {op}: {}{context}, {}",
-        deeds.join("; "),
-        levels(with, false)
+        actions.join("; "),
+        levels(quorum, false)
     )
 }
 
-fn deed(touch: &Touch) -> String {
-    let deed = match &touch.deed {
-        Deed::Count { by, sequence, total } => format!("count to {total} (#{sequence} of {by})"),
-        Deed::Once(by) => format!("count {by:+}"),
-        Deed::Add(elements) => format!("add {}", elements.join(" ")),
-        Deed::Remove(elements) => format!("remove {}", elements.join(" ")),
-        Deed::Enable => "enable".into(),
-        Deed::Disable => "disable".into(),
-        Deed::Raise(number) => format!("raise to {number}"),
-        Deed::Stamp | Deed::Put => "put".into(),
-        Deed::Clear => "clear".into(),
-    };
-    if touch.place.is_empty() { deed } else { format!("{} {deed}", touch.place) }
-}
-
-fn tells(told: &Told) -> String {
-    match told {
-        Told::Stored { dot } => format!("stored as {}", event(*dot)),
-        Told::Found { shown, context } => {
-            format!("found {}, knows {}", places(shown), spans(context))
+fn format_update(touch: &CrdtUpdate) -> String {
+    let action = match &touch.action {
+        CrdtAction::Count { by, sequence, total } => {
+            format!("count to {total} (#{sequence} of {by})")
         }
-        Told::Failed { effect, code } => failed(*effect, code),
-        Told::Silence => "no answer".into(),
-    }
-}
-
-fn wished(op: Op, wish: Wish) -> String {
-    let only_if = |only_if: If| match only_if {
-        If::Always => String::new(),
-        If::Revision(revision) => format!(" if at revision {revision}"),
-        If::Absent => " if there is no value".into(),
-        If::Value(value) => format!(" if it is {value}"),
+        CrdtAction::Once(by) => format!("count {by:+}"),
+        CrdtAction::Add(elements) => format!("add {}", elements.join(" ")),
+        CrdtAction::Remove(elements) => format!("remove {}", elements.join(" ")),
+        CrdtAction::Enable => "enable".into(),
+        CrdtAction::Disable => "disable".into(),
+        CrdtAction::Raise(number) => format!("raise to {number}"),
+        CrdtAction::PutLww | CrdtAction::Put => "put".into(),
+        CrdtAction::Clear => "clear".into(),
     };
-    match wish {
-        Wish::Get => format!("get {op}"),
-        Wish::Put(condition) => format!("put {op}{}", only_if(condition)),
-        Wish::Delete(condition) => format!("delete {op}{}", only_if(condition)),
-        Wish::Check(condition) => format!("check {op}{}", only_if(condition)),
-        Wish::Add(by) => format!("count {op}: {by:+}"),
+    if touch.path.is_empty() { action } else { format!("{} {action}", touch.path) }
+}
+
+fn format_crdt_reply(reply: &CrdtReply) -> String {
+    match reply {
+        CrdtReply::Stored { dot } => format!("stored as {}", format_dot(*dot)),
+        CrdtReply::Found { fields, context } => {
+            format!("found {}, context {}", format_fields(fields), spans(context))
+        }
+        CrdtReply::Failed { effect, code } => failed(*effect, code),
+        CrdtReply::NoResponse => "no response".into(),
     }
 }
 
-fn said(says: &Says) -> String {
+fn format_strong_operation(op: Op, operation: StrongOperation) -> String {
+    let only_if = |only_if: StrongPrecondition| match only_if {
+        StrongPrecondition::Always => String::new(),
+        StrongPrecondition::Revision(revision) => format!(" if at revision {revision}"),
+        StrongPrecondition::Absent => " if there is no value".into(),
+        StrongPrecondition::Value(value) => format!(" if it is {value}"),
+    };
+    match operation {
+        StrongOperation::Get => format!("get {op}"),
+        StrongOperation::Put(condition) => format!("put {op}{}", only_if(condition)),
+        StrongOperation::Delete(condition) => format!("delete {op}{}", only_if(condition)),
+        StrongOperation::Check(condition) => format!("check {op}{}", only_if(condition)),
+        StrongOperation::Add(by) => format!("count {op}: {by:+}"),
+    }
+}
+
+fn format_strong_result(result: &StrongResult) -> String {
     let value = |value: &Option<i64>| value.map_or("nothing".into(), |value| value.to_string());
-    match says {
-        Says::Done { revision, before, sum: None } => format!("revision {revision} after {before}"),
-        Says::Done { revision, before, sum: Some(sum) } => {
+    match result {
+        StrongResult::Done { revision, before, sum: None } => {
+            format!("revision {revision} after {before}")
+        }
+        StrongResult::Done { revision, before, sum: Some(sum) } => {
             format!("{sum}, revision {revision} after {before}")
         }
-        Says::Met { revision } => format!("met at revision {revision}"),
-        Says::NotMet { revision } => format!("refused at revision {revision}"),
-        Says::Outdated => "refused: the key has seen a greater token".into(),
-        Says::Found { revision, value: found } => {
+        StrongResult::Met { revision } => format!("met at revision {revision}"),
+        StrongResult::NotMet { revision } => format!("rejected at revision {revision}"),
+        StrongResult::Outdated => "rejected: the key has seen a higher fencing token".into(),
+        StrongResult::Found { revision, value: found } => {
             format!("found {}, revision {revision}", value(found))
         }
-        Says::Failed { effect, code } => failed(*effect, code),
-        Says::Silence => "no answer".into(),
+        StrongResult::Failed { effect, code } => failed(*effect, code),
+        StrongResult::NoResponse => "no response".into(),
     }
 }
 
-fn failed(effect: Effect, code: &str) -> String {
+fn failed(effect: FailureEffect, code: &str) -> String {
     match effect {
-        Effect::NotApplied => format!("failed, not applied: {code}"),
-        Effect::Applied(count) => format!("failed, applied on {count}: {code}"),
-        Effect::Unknown => format!("failed, unknown: {code}"),
+        FailureEffect::NotApplied => format!("failed, not applied: {code}"),
+        FailureEffect::Applied(count) => format!("failed, applied on {count}: {code}"),
+        FailureEffect::Unknown => format!("failed, unknown: {code}"),
     }
 }
 
-fn holds(held: &Held) -> String {
-    let who = who(held.node, held.owner);
-    match (held.readable, held.values.is_empty()) {
-        (false, _) => format!("{who} cannot read its record"),
-        (true, true) => format!("{who} holds nothing, knows {}", spans(&held.context)),
+fn format_replica(record: &RegisterReplica) -> String {
+    let label = node_label(record.node, record.owner);
+    match (record.readable, record.values.is_empty()) {
+        (false, _) => format!("{label} cannot read its record"),
+        (true, true) => format!("{label} holds nothing, context {}", spans(&record.context)),
         (true, false) => {
-            format!("{who} holds {}, knows {}", pairs(&held.values), spans(&held.context))
+            format!("{label} holds {}, context {}", pairs(&record.values), spans(&record.context))
         }
     }
 }
 
-fn keeps_what(keeps: &Keeps) -> String {
-    let who = who(keeps.node, keeps.owner);
-    match keeps.readable {
-        false => format!("{who} cannot read its record"),
-        true => format!("{who} holds {}, knows {}", places(&keeps.shown), spans(&keeps.context)),
+fn format_crdt_replica(replica: &CrdtReplicaState) -> String {
+    let label = node_label(replica.node, replica.owner);
+    match replica.readable {
+        false => format!("{label} cannot read its record"),
+        true => format!(
+            "{label} holds {}, context {}",
+            format_fields(&replica.fields),
+            spans(&replica.context)
+        ),
     }
 }
 
-fn who(node: u32, is_owner: bool) -> String {
-    if is_owner { format!("n{node}") } else { format!("n{node}, no owner,") }
+fn node_label(node: u32, is_owner: bool) -> String {
+    if is_owner { format!("n{node}") } else { format!("n{node} (not an owner)") }
 }
 
-fn pairs(values: &[(u64, Dot)]) -> String {
-    let one = |(value, dot): &(u64, Dot)| format!("{value} ({})", event(*dot));
+fn pairs(values: &[(u64, HistoryDot)]) -> String {
+    let one = |(value, dot): &(u64, HistoryDot)| format!("{value} ({})", format_dot(*dot));
     values.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
-fn places(shown: &[(String, Shown)]) -> String {
-    let one = |(place, shown): &(String, Shown)| {
-        let shown = match shown {
-            Shown::Number(number) | Shown::Greatest(number) => number.to_string(),
-            Shown::Elements(elements) => format!("{{{}}}", elements.join(" ")),
-            Shown::IsOn(is_on) => if *is_on { "on" } else { "off" }.to_owned(),
-            Shown::Latest(op) => format!("value {op}"),
-            Shown::Values(ops) => format!("values {ops:?}"),
+fn format_fields(fields: &[(String, CrdtValue)]) -> String {
+    let one = |(path, value): &(String, CrdtValue)| {
+        let value = match value {
+            CrdtValue::Number(number) | CrdtValue::Greatest(number) => number.to_string(),
+            CrdtValue::Elements(elements) => format!("{{{}}}", elements.join(" ")),
+            CrdtValue::IsOn(is_on) => if *is_on { "on" } else { "off" }.to_owned(),
+            CrdtValue::Latest(op) => format!("value {op}"),
+            CrdtValue::Values(ops) => format!("values {ops:?}"),
         };
-        if place.is_empty() { shown } else { format!("{place} {shown}") }
+        if path.is_empty() { value } else { format!("{path} {value}") }
     };
-    match shown {
+    match fields {
         [] => "nothing".into(),
-        shown => shown.iter().map(one).collect::<Vec<_>>().join(", "),
+        fields => fields.iter().map(one).collect::<Vec<_>>().join(", "),
     }
 }
 
-fn event((node, incarnation, counter): Dot) -> String {
+fn format_dot((node, incarnation, counter): HistoryDot) -> String {
     format!("n{node}:{incarnation}:{counter}")
 }
 

@@ -1,32 +1,32 @@
-//! How the bytes of a value say who wrote it, where a history is recorded from real processes.
+//! Embeds the writer's operation ID in a value, for histories recorded from real processes.
 //!
-//! The first 8 bytes are the number of the operation, little end first; what follows is noise. So a recorder knows a value
-//! that it reads, and so does whoever finds it on a disk later.
+//! The first 8 bytes are the ID in little-endian order, and the rest is filler. This identifies
+//! values in responses and on disk.
 
-use crate::history::{Op, Value};
+use crate::history::{Op, ValueId};
 
-/// Who wrote a value, as its bytes say it.
-pub struct Written;
+/// Encodes and decodes the operation ID in a value.
+pub struct ValueCodec;
 
-impl Written {
-    /// Bytes that the number takes.
+impl ValueCodec {
+    /// The size of the ID in bytes.
     pub const BYTES: usize = 8;
 
-    /// The value of this operation: its number, in place of the beginning of `noise`.
+    /// Returns `noise` with its first bytes replaced by the operation ID.
     ///
     /// # Panics
-    /// If `noise` is shorter than [`Written::BYTES`].
+    /// If `noise` is shorter than [`ValueCodec::BYTES`].
     #[must_use]
-    pub fn by(op: Op, noise: &[u8]) -> Vec<u8> {
+    pub fn encode(op: Op, noise: &[u8]) -> Vec<u8> {
         let mut value = noise.to_vec();
-        value[..Written::BYTES].copy_from_slice(&op.to_le_bytes());
+        value[..ValueCodec::BYTES].copy_from_slice(&op.to_le_bytes());
         value
     }
 
-    /// The operation that wrote these bytes; 0, which no operation has, if they are too short to say.
+    /// Returns the operation that wrote `bytes`, or the invalid ID 0 if they are too short.
     #[must_use]
-    pub fn value(bytes: &[u8]) -> Value {
-        let number = bytes.first_chunk::<{ Written::BYTES }>();
-        number.map_or(0, |bytes| Value::from_le_bytes(*bytes))
+    pub fn decode(bytes: &[u8]) -> ValueId {
+        let number = bytes.first_chunk::<{ ValueCodec::BYTES }>();
+        number.map_or(0, |bytes| ValueId::from_le_bytes(*bytes))
     }
 }

@@ -13,21 +13,24 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::{Increment, Operation, Reading};
-use atoll_node::{HintLimits, mutation::Mutation, storage::Space};
-use atoll_ring::{Level, NodeId, QuorumRequest};
+use atoll_antientropy::{Increment, Operation, ReadValue};
+use atoll_node::{HintLimits, mutation::Mutation, storage::Keyspace};
+use atoll_ring::{ConsistencyLevel, NodeId, QuorumRequest};
 use atoll_transport::rng::SeededRng;
-use atoll_wire::{Envelope, Found, Get, Lane, List, Repair, Reply, Request, Role, Write};
+use atoll_wire::{
+    Channel, Envelope, GetRequest, ListRequest, ReadRepairMode, ReadResponse, Reply, Request, Role,
+    WriteRequest,
+};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     buckets,
-    cluster::{Cluster, is_repairing},
+    cluster::{SimCluster, is_repairing},
     recorder::Recorder,
-    run::SETTLED_WITHIN,
+    run::CONVERGENCE_TIMEOUT,
     session::CLIENTS_FROM,
-    world::{World, boot},
+    world::{SimWorld, boot},
 };
 
 /// The number of bits that one seed flips.
@@ -42,7 +45,7 @@ const KEYS: [(&str, u32); 4] = [("", 40), ("counter/", 8), ("set/", 8), ("strong
 
 /// The result of one or more seeds.
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct BitRotReport {
     /// Statistics by file type.
     pub files: BTreeMap<String, FileStatistics>,
     /// Violated guarantees, each with its seed.
@@ -60,20 +63,20 @@ pub struct FileStatistics {
     pub records_repaired: u64,
 }
 
-impl Report {
+impl BitRotReport {
     /// Adds the result of another seed.
-    pub fn add(&mut self, other: Report) {
-        for (file_type, more) in other.files {
+    pub fn add(&mut self, other: BitRotReport) {
+        for (file_type, added) in other.files {
             let sum = self.files.entry(file_type).or_default();
-            sum.flips += more.flips;
-            sum.harmful_flips += more.harmful_flips;
-            sum.records_repaired += more.records_repaired;
+            sum.flips += added.flips;
+            sum.harmful_flips += added.harmful_flips;
+            sum.records_repaired += added.records_repaired;
         }
         self.violations.extend(other.violations);
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for BitRotReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -87,42 +90,42 @@ impl fmt::Display for Report {
     }
 }
 
-/// Flips this many bits in one cluster, or stops at the first violation.
-pub fn run(seed: u64, flips: u64, mutation: Option<Mutation>) -> Report {
+/// Flips `flips` bits in one cluster, stopping at the first violation.
+pub fn run(seed: u64, flips: u64, mutation: Option<Mutation>) -> BitRotReport {
     crate::run::simulate(seed, mutation, async {
-        let mut scenario = Scenario::new(seed);
+        let mut scenario = BitRotScenario::new(seed);
         let result = scenario.run(flips).await;
         NODES.into_iter().for_each(|node| scenario.world.get_mut().cluster.end(node));
         let faults = scenario.last_faults.join(", ");
         let violation = result.err().map(|text| format!("seed {seed}, after {faults}: {text}"));
-        Report { violations: violation.into_iter().collect(), ..scenario.report }
+        BitRotReport { violations: violation.into_iter().collect(), ..scenario.report }
     })
 }
 
-struct Scenario {
-    world: RefCell<World>,
+struct BitRotScenario {
+    world: RefCell<SimWorld>,
     random: SeededRng,
     /// The current values, members or count of each key, as sorted text.
     expected: BTreeMap<String, Vec<String>>,
-    /// What happened in the current round.
+    /// Descriptions of the faults in the current round.
     last_faults: Vec<String>,
-    report: Report,
+    report: BitRotReport,
 }
 
-impl Scenario {
-    fn new(seed: u64) -> Scenario {
-        let mut random = SeededRng::of_seed(SeededRng::of_seed(seed ^ 0xb170).draw());
-        let mut cluster = Cluster::new(3, HintLimits::default(), &mut random);
+impl BitRotScenario {
+    fn new(seed: u64) -> BitRotScenario {
+        let mut random = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xb170).next_u64());
+        let mut cluster = SimCluster::new(3, HintLimits::default(), &mut random);
         cluster.use_engine(random.split());
-        cluster.collection_period = Some(Duration::from_secs(30));
+        cluster.gc_period = Some(Duration::from_secs(30));
         let recorder = Recorder::new(cluster.network.clone(), false);
         let names = |(prefix, count)| (0..count).map(move |number| format!("{prefix}k{number}"));
-        Scenario {
-            world: RefCell::new(World::new(cluster, recorder, Vec::new())),
+        BitRotScenario {
+            world: RefCell::new(SimWorld::new(cluster, recorder, Vec::new())),
             random,
             expected: KEYS.into_iter().flat_map(names).map(|key| (key, Vec::new())).collect(),
             last_faults: Vec::new(),
-            report: Report::default(),
+            report: BitRotReport::default(),
         }
     }
 
@@ -130,8 +133,8 @@ impl Scenario {
         for node in NODES {
             boot(&self.world, node).await;
         }
-        buckets::make_kinds(&self.world, CLIENT).await;
-        buckets::make_strong(&self.world, CLIENT).await;
+        buckets::create_typed(&self.world, CLIENT).await;
+        buckets::create_strong(&self.world, CLIENT).await;
         self.wait_for_repair().await?;
         let keys: Vec<String> = self.expected.keys().cloned().collect();
         for key in &keys {
@@ -140,7 +143,7 @@ impl Scenario {
         let mut remaining = flips;
         while remaining > 0 {
             for _ in 0..4 {
-                let key = self.random.of(&keys);
+                let key = self.random.choose(&keys);
                 self.change(&key).await?;
             }
             remaining -= self.round(remaining.min(2)).await?;
@@ -169,7 +172,7 @@ impl Scenario {
                 0 => self.restart(&victims).await,
                 1 => self.restart(&NODES).await,
                 2 if victims.len() == 1 && !damaged.is_empty() => {
-                    let key = self.random.of(&damaged);
+                    let key = self.random.choose(&damaged);
                     self.change(&key).await?;
                 }
                 3 => self.check_listings(victims[0], &damaged).await?,
@@ -183,20 +186,25 @@ impl Scenario {
 
     /// Flips a bit and returns the keys that it damages. Does nothing if a strong key that is
     /// already damaged on another node would be among them.
-    fn flip_bit(&mut self, node: NodeId, elsewhere: &BTreeSet<String>) -> Option<Vec<String>> {
+    fn flip_bit(
+        &mut self,
+        node: NodeId,
+        damaged_elsewhere: &BTreeSet<String>,
+    ) -> Option<Vec<String>> {
         let cluster = &mut self.world.get_mut().cluster;
         let machine = cluster.machine_mut(node);
         let disk = machine.engine.as_mut().expect("the cluster uses the engine");
         disk.quiesce();
         let fault = disk.draw_bit_flip().expect("the engine has files");
         let found = disk.inspect(Some(&fault));
-        let unreadable = found.unreadable(&machine.store, Space::Data);
+        let unreadable = found.unreadable(&machine.store, Keyspace::Data);
         let is_damaged = |key: &&String| {
             let row = cluster.row(key);
-            found.has_unknown_loss || found.damage.iter().any(|one| one.covers(Space::Data, &row))
+            found.has_unknown_loss
+                || found.damage.iter().any(|one| one.covers(Keyspace::Data, &row))
         };
         let keys: Vec<String> = self.expected.keys().filter(is_damaged).cloned().collect();
-        if keys.iter().any(|key| key.starts_with("strong/") && elsewhere.contains(key)) {
+        if keys.iter().any(|key| key.starts_with("strong/") && damaged_elsewhere.contains(key)) {
             return None;
         }
         cluster.machine(node).engine.as_ref()?.corrupt(&fault);
@@ -211,8 +219,8 @@ impl Scenario {
     /// Stops nodes, cleanly or by a power failure, and starts them again.
     async fn restart(&mut self, nodes: &[NodeId]) {
         let is_clean = self.random.happens(500);
-        let how = if is_clean { "restart" } else { "power failure" };
-        self.last_faults.push(format!("{how} of {nodes:?}"));
+        let restart_kind = if is_clean { "restart" } else { "power failure" };
+        self.last_faults.push(format!("{restart_kind} of {nodes:?}"));
         for node in nodes {
             let running = self.world.get_mut().cluster.node(*node).filter(|_| is_clean);
             match running {
@@ -224,17 +232,17 @@ impl Scenario {
         for node in nodes {
             boot(&self.world, *node).await;
         }
-        sleep(Duration::from_millis(self.random.of(&[10, 700, 2000]))).await;
+        sleep(Duration::from_millis(self.random.choose(&[10, 700, 2000]))).await;
     }
 
     /// Scrubs damaged disks and waits until no node has anything left to repair.
     async fn wait_for_repair(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + SETTLED_WITHIN;
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         let mut pending = NODES.to_vec();
         loop {
             let world = self.world.get_mut();
             let violations = world.cluster.engine_violations();
-            if let Some(violation) = violations.first().or(world.broken.first()) {
+            if let Some(violation) = violations.first().or(world.violations.first()) {
                 return Err(violation.clone());
             }
             pending.retain(|node| {
@@ -251,7 +259,7 @@ impl Scenario {
             };
             let Some(node) = NODES.into_iter().find(is_busy) else { return Ok(()) };
             if Instant::now() > deadline {
-                return Err(format!("{node} is not repaired after {SETTLED_WITHIN:?}"));
+                return Err(format!("{node} is not repaired after {CONVERGENCE_TIMEOUT:?}"));
             }
             sleep(Duration::from_secs(1)).await;
         }
@@ -260,7 +268,8 @@ impl Scenario {
     /// Changes a key on all replicas. Retries use the same operation ID, so it takes effect once.
     async fn change(&mut self, key: &str) -> Result<(), String> {
         let operation_id = self.world.get_mut().next_op();
-        let text = format!("{operation_id:0width$}", width = self.random.of(&[1, 1, 200, 1500]));
+        let text =
+            format!("{operation_id:0width$}", width = self.random.choose(&[1, 1, 200, 1500]));
         let values = self.expected.get_mut(key).expect("a key of the scenario");
         let operation = if key.starts_with("counter/") {
             let count = values.first().map_or(0, |count| count.parse().expect("a number"));
@@ -277,24 +286,24 @@ impl Scenario {
             *values = vec![text.clone()];
             Operation::Put { value: text.into(), expires_ms: None }
         };
-        let deadline = Instant::now() + SETTLED_WITHIN;
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         let context = self.read_until(deadline, key, 2).await?.context;
         let quorum = match key.starts_with("strong/") {
             true => QuorumRequest::default(),
-            false => QuorumRequest { w: Some(Level::Count(3)), ..strict() },
+            false => QuorumRequest { w: Some(ConsistencyLevel::Count(3)), ..strict() },
         };
-        let mut write = Write::new(self.key_bytes(key), quorum, &operation);
+        let mut write = WriteRequest::new(self.key_bytes(key), quorum, &operation);
         if !key.starts_with("counter/") && !matches!(operation, Operation::Add(_)) {
             write.context = context;
         }
         loop {
-            let via = self.random.of(&NODES);
+            let via = self.random.choose(&NODES);
             match self.call(via, key, operation_id, Request::Write(write.clone())).await {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() > deadline => {
                     return Err(format!("{key} cannot be written: {error}"));
                 }
-                Err(_) => write.tried = key.starts_with("strong/"),
+                Err(_) => write.is_retry = key.starts_with("strong/"),
             }
             sleep(Duration::from_secs(1)).await;
         }
@@ -317,7 +326,7 @@ impl Scenario {
     }
 
     async fn check_all_replicas(&mut self, keys: &[String]) -> Result<(), String> {
-        let deadline = Instant::now() + SETTLED_WITHIN;
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         for key in keys {
             let found = self.read_until(deadline, key, 3).await?;
             self.compare(key, &found)?;
@@ -332,13 +341,14 @@ impl Scenario {
         let prefixes: BTreeSet<String> = keys.iter().map(|key| prefix_of(key)).collect();
         'buckets: for prefix in prefixes {
             let quorum = read_quorum(&prefix, 1);
-            let mut list = List { prefix: Bytes::new(), page: Bytes::new(), limit: 1000, quorum };
+            let mut list =
+                ListRequest { prefix: Bytes::new(), page: Bytes::new(), limit: 1000, quorum };
             let mut listed = BTreeSet::new();
             loop {
                 let id = self.world.get_mut().next_op();
                 let reply = self.call(via, &prefix, id, Request::List(list.clone())).await;
                 let Ok(Reply::Listed(page)) = reply else { continue 'buckets };
-                listed.extend(page.read().expect("a page of keys"));
+                listed.extend(page.decode_keys().expect("a page of keys"));
                 list.page = page.page;
                 if list.page.is_empty() {
                     break;
@@ -353,13 +363,13 @@ impl Scenario {
         Ok(())
     }
 
-    fn compare(&self, key: &str, found: &Found) -> Result<(), String> {
+    fn compare(&self, key: &str, found: &ReadResponse) -> Result<(), String> {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        let mut values: Vec<String> = match Reading::decode(&found.reading).expect("a reading") {
-            Reading::Register(siblings) => siblings.iter().map(|one| text(&one.value)).collect(),
-            Reading::Counter(count) => vec![count.to_string()],
-            Reading::Set(members) => members.iter().map(text).collect(),
-            Reading::Strong { value, .. } => value.iter().map(text).collect(),
+        let mut values: Vec<String> = match ReadValue::decode(&found.reading).expect("a reading") {
+            ReadValue::Register(siblings) => siblings.iter().map(|one| text(&one.value)).collect(),
+            ReadValue::Counter(count) => vec![count.to_string()],
+            ReadValue::Set(members) => members.iter().map(text).collect(),
+            ReadValue::Strong { value, .. } => value.iter().map(text).collect(),
             other => unreachable!("the scenario has no key that reads as {other:?}"),
         };
         values.sort();
@@ -372,9 +382,14 @@ impl Scenario {
         }
     }
 
-    async fn read_until(&mut self, deadline: Instant, key: &str, r: u8) -> Result<Found, String> {
+    async fn read_until(
+        &mut self,
+        deadline: Instant,
+        key: &str,
+        r: u8,
+    ) -> Result<ReadResponse, String> {
         loop {
-            let via = self.random.of(&NODES);
+            let via = self.random.choose(&NODES);
             match self.read(via, key, r).await {
                 Ok(found) => return Ok(found),
                 Err(error) if Instant::now() > deadline => {
@@ -385,9 +400,15 @@ impl Scenario {
         }
     }
 
-    async fn read(&mut self, via: NodeId, key: &str, r: u8) -> Result<Found, String> {
-        let (quorum, repair) = (read_quorum(key, r), Repair::Async);
-        let get = Get { key: self.key_bytes(key), session: None, quorum, repair, newer_than: None };
+    async fn read(&mut self, via: NodeId, key: &str, r: u8) -> Result<ReadResponse, String> {
+        let (quorum, repair) = (read_quorum(key, r), ReadRepairMode::Async);
+        let get = GetRequest {
+            key: self.key_bytes(key),
+            session: None,
+            quorum,
+            repair,
+            newer_than: None,
+        };
         let id = self.world.get_mut().next_op();
         match self.call(via, key, id, Request::Get(get)).await? {
             Reply::Found(found) => Ok(found),
@@ -406,13 +427,13 @@ impl Scenario {
             let cluster = &self.world.borrow().cluster;
             let envelope = Envelope {
                 epoch: cluster.head().epoch(),
-                left_ms: REQUEST_TIMEOUT_MS,
+                remaining_ms: REQUEST_TIMEOUT_MS,
                 operation: id.into(),
                 bucket: cluster.bucket(key),
                 trace: false,
                 role: Role::Client,
             };
-            cluster.network.port(CLIENT).call(via, Lane::Request, envelope, request)
+            cluster.network.port(CLIENT).call(via, Channel::Request, envelope, request)
         };
         match timeout(2 * Duration::from_millis(REQUEST_TIMEOUT_MS.into()), call).await {
             Ok(Ok((_, Reply::Failed(failure)))) => Err(format!("{failure:?}")),
@@ -435,6 +456,6 @@ fn strict() -> QuorumRequest {
 fn read_quorum(key: &str, r: u8) -> QuorumRequest {
     match key.starts_with("strong/") {
         true => QuorumRequest::default(),
-        false => QuorumRequest { r: Some(Level::Count(r)), ..strict() },
+        false => QuorumRequest { r: Some(ConsistencyLevel::Count(r)), ..strict() },
     }
 }

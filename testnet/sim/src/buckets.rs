@@ -1,80 +1,96 @@
-//! The buckets of a run: clients make them before anything goes wrong, as people do.
+//! Creates the buckets of a run. Clients create them before any fault is injected.
 
 use std::{cell::RefCell, time::Duration};
 
-use atoll_check::Event;
+use atoll_check::HistoryEvent;
 use atoll_ring::{Epoch, NodeId};
 use atoll_wire::{
-    BucketChange, BucketId, Change, Envelope, Lane, Reply, Request, Role,
-    bucket::{Creation, Kind, Properties},
+    BucketChange, BucketId, Channel, Envelope, RegistryChange, Reply, Request, Role,
+    bucket::{BucketSpec, Kind, Properties},
 };
 use bytes::Bytes;
 
 use crate::{
-    cluster::{COPIES, KINDS, SECOND, SECOND_COPIES, SECOND_KEYS, THIRD, THIRD_COPIES, THIRD_KEYS},
-    world::World,
+    cluster::{
+        KINDS, REPLICATION_FACTOR, SECOND, SECOND_KEYS, SECOND_REPLICAS, THIRD, THIRD_KEYS,
+        THIRD_REPLICAS,
+    },
+    world::SimWorld,
 };
 
-/// How long a node may take before another one is asked.
-const PATIENCE: Duration = Duration::from_millis(1500);
+/// Time to wait for a node before trying the next one.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Makes that of registers with fewer copies.
-pub async fn make_second(world: &RefCell<World>, me: NodeId) {
-    let made = make(world, me, SECOND, Kind::Register, SECOND_COPIES).await;
-    assert_eq!(made, world.borrow().cluster.bucket(SECOND_KEYS[0]));
+/// Creates the register bucket with a lower replication factor.
+pub async fn create_second(world: &RefCell<SimWorld>, client_id: NodeId) {
+    let created = create(world, client_id, SECOND, Kind::Register, SECOND_REPLICAS).await;
+    assert_eq!(created, world.borrow().cluster.bucket(SECOND_KEYS[0]));
 }
 
-/// Makes that of registers with more copies.
-pub async fn make_third(world: &RefCell<World>, me: NodeId) {
-    let made = make(world, me, THIRD, Kind::Register, THIRD_COPIES).await;
-    assert_eq!(made, world.borrow().cluster.bucket(THIRD_KEYS[0]));
+/// Creates the register bucket with a higher replication factor.
+pub async fn create_third(world: &RefCell<SimWorld>, client_id: NodeId) {
+    let created = create(world, client_id, THIRD, Kind::Register, THIRD_REPLICAS).await;
+    assert_eq!(created, world.borrow().cluster.bucket(THIRD_KEYS[0]));
 }
 
-/// Makes one for each of the other kinds, called after it.
-pub async fn make_kinds(world: &RefCell<World>, me: NodeId) {
+/// Creates one bucket for each of [`KINDS`], named after the kind.
+pub async fn create_typed(world: &RefCell<SimWorld>, client_id: NodeId) {
     for kind in KINDS {
-        let made = make(world, me, kind.word(), kind, COPIES).await;
-        assert_eq!(made, world.borrow().cluster.bucket(&format!("{kind}/")), "of {kind}");
+        let created = create(world, client_id, kind.as_str(), kind, REPLICATION_FACTOR).await;
+        assert_eq!(
+            created,
+            world.borrow().cluster.bucket(&format!("{kind}/")),
+            "bucket ID for kind {kind}"
+        );
     }
-    world.borrow_mut().recorder.event(Event::Format(atoll_check::history::FORMAT));
+    world.borrow_mut().recorder.event(HistoryEvent::Format(atoll_check::history::FORMAT));
 }
 
-/// Makes that of strong keys.
-pub async fn make_strong(world: &RefCell<World>, me: NodeId) {
+/// Creates the strong bucket.
+pub async fn create_strong(world: &RefCell<SimWorld>, client_id: NodeId) {
     let kind = Kind::Strong;
-    let made = make(world, me, kind.word(), kind, COPIES).await;
-    assert_eq!(made, world.borrow().cluster.bucket(&format!("{kind}/")));
-    world.borrow_mut().recorder.event(Event::Format(atoll_check::history::FORMAT));
+    let created = create(world, client_id, kind.as_str(), kind, REPLICATION_FACTOR).await;
+    assert_eq!(created, world.borrow().cluster.bucket(&format!("{kind}/")));
+    world.borrow_mut().recorder.event(HistoryEvent::Format(atoll_check::history::FORMAT));
 }
 
-/// Makes one, through whoever answers first.
-async fn make(world: &RefCell<World>, me: NodeId, name: &str, kind: Kind, n: u8) -> BucketId {
+/// Creates a bucket, trying the nodes in turn until one succeeds.
+async fn create(
+    world: &RefCell<SimWorld>,
+    client_id: NodeId,
+    name: &str,
+    kind: Kind,
+    n: u8,
+) -> BucketId {
     let properties = Properties::default();
-    let change = Change::Create(Creation { name: name.into(), kind, n: Some(n), properties });
+    let change =
+        RegistryChange::Create(BucketSpec { name: name.into(), kind, n: Some(n), properties });
     let request =
-        Request::BucketChange(BucketChange { change, asked_ms: 0, registry: Bytes::new() });
+        Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() });
     let nodes = world.borrow().cluster.nodes();
     for via in nodes.into_iter().cycle() {
         let call = {
             let world = &mut world.borrow_mut();
             let envelope = Envelope {
                 epoch: Epoch(0),
-                left_ms: 1000,
+                remaining_ms: 1000,
                 operation: world.next_op().into(),
                 bucket: BucketId([0; 16]),
                 trace: false,
                 role: Role::Client,
             };
-            let port = world.cluster.network.port(me);
-            port.call(via, Lane::Control, envelope, request.clone())
+            let port = world.cluster.network.port(client_id);
+            port.call(via, Channel::Control, envelope, request.clone())
         };
-        if let Ok(Ok((_, Reply::BucketChanged(made)))) = tokio::time::timeout(PATIENCE, call).await
+        if let Ok(Ok((_, Reply::BucketChanged(created)))) =
+            tokio::time::timeout(REQUEST_TIMEOUT, call).await
         {
             let recorder = &mut world.borrow_mut().recorder;
-            recorder.say(format_args!("the bucket {name}, known on {:?}", made.known));
-            return made.bucket;
+            recorder
+                .log(format_args!("created bucket {name}, known to {:?}", created.acknowledged));
+            return created.bucket;
         }
-        tokio::time::sleep(Duration::from_millis(100)).await; // nobody serves yet
+        tokio::time::sleep(Duration::from_millis(100)).await; // the node is not serving yet
     }
-    unreachable!("a cluster has nodes")
+    unreachable!("a cluster has at least one node")
 }

@@ -1,35 +1,37 @@
-//! The cluster of a run: real nodes, each on a machine whose parts can fail.
+//! The simulated cluster: real nodes, each on a machine whose components can fail.
 //!
-//! A [`Machine`] outlives the nodes that run on it: its disk, its clock, and what is known of their past. Whatever happens
-//! to it happens here, and only here; what shall happen is decided in [`crate::nemesis`] and [`crate::operator`].
+//! A [`SimMachine`] (disk, clock and disk history) outlives the node processes that run on it. This
+//! module applies all faults to machines; [`crate::nemesis`] and [`crate::operator`] decide which
+//! ones.
 //!
-//! Machines come and go with the ring. What the ring is nobody knows but the log: nodes have views of their own, each as
-//! new as it has heard, and whoever judges takes the [head](Cluster::head) of the log.
+//! Machines are added and removed as membership changes. The membership log is the source of truth
+//! for the ring. Each node's view may lag behind it, so checks use the log's
+//! [head](SimCluster::head).
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use atoll_antientropy::{Context, ContextToken, Kind, Secret, State};
+use atoll_antientropy::{CausalContext, ClusterSecret, ContextToken, CrdtState, Kind};
 use atoll_node::{
-    HintLimits, Node, Parts, Past, SCRUB_PERIOD, SimulatedClock, UnverifiedStart,
+    DiskHistory, HintLimits, Node, NodeParts, SCRUB_PERIOD, SimulatedClock, UnverifiedStart,
     membership::seeded::SeededLog,
     storage::{
-        Space, Store as _, StoreError,
-        commit::{Disk, Pace},
+        Keyspace, Store as _, StoreError,
+        commit::{CommitQueue, SyncLatency},
         mark::DurableMark,
         memory::MemoryStore,
         meta,
-        record::Record,
+        record::StoredRecord,
         rows,
     },
-    testing::faulty_store::{Faults, FaultyStore},
+    testing::faulty_store::{FaultyStore, StoreFaults},
 };
 use atoll_ring::{
-    ClusterId, Command, Entry, Epoch, Member, MemberState, NodeId, Partition, Partitions, Plan,
-    Token, View, Wish,
+    ClusterId, Epoch, Member, MemberState, MembershipCommand, MembershipEntry, NodeId, Partition,
+    Partitions, RebalancePlan, Token, TopologyChange, View,
 };
 use atoll_transport::{
-    Answer, Caller, Handler as _, Holder,
-    memory::{Dialect, Network},
+    Caller, CertificateHolder, Handler as _, HandlerReply,
+    memory::{Network, WireVersion},
     rng::SeededRng,
 };
 use atoll_wire::{
@@ -40,135 +42,139 @@ use tokio::{sync::Notify, task::JoinHandle};
 
 use crate::engine_disk::EngineDisk;
 
-/// Copies of each key.
-pub const COPIES: u8 = 3;
+/// The default number of replicas per key.
+pub const REPLICATION_FACTOR: u8 = 3;
 
-/// How long a sync takes on a healthy disk.
-pub const SYNC: Duration = Duration::from_millis(2);
+/// The fsync latency of a healthy disk.
+pub const SYNC_LATENCY: Duration = Duration::from_millis(2);
 
-/// Partitions of the ring: the fewest that are allowed, so that keys share them.
+/// The number of partitions: the minimum allowed, so that keys share partitions.
 const PARTITIONS: u32 = 64;
 
-/// Kinds of which a run has a bucket beside that of registers.
+/// The kinds, other than registers, for which a run creates a bucket.
 pub const KINDS: [Kind; 6] =
     [Kind::Counter, Kind::Set, Kind::Flag, Kind::Max, Kind::Lww, Kind::Map];
 
-/// What all nodes seal tokens with.
-const SECRET: Secret = Secret([3; 32]);
+/// The secret that all nodes use to authenticate context tokens.
+const SECRET: ClusterSecret = ClusterSecret([3; 32]);
 
-/// What is on the walls when a run begins: a day in 2027.
+/// The wall-clock time at the start of a run: a day in 2027.
 const WALL_MS: u64 = 1_800_000_000_000;
 
-/// Nodes on machines of their own: n1 to nN in the beginning, and those that join.
-pub struct Cluster {
-    /// What connects them.
+/// A cluster with one machine per node: initially n1 to nN, plus nodes that join later.
+pub struct SimCluster {
+    /// The simulated network.
     pub network: Arc<Network>,
-    /// What decides what the ring is.
+    /// The membership log, which defines the ring.
     pub log: Arc<SeededLog>,
-    /// For nodes that start from now on.
+    /// Hint limits for nodes started from now on.
     hint_limits: HintLimits,
-    /// Likewise; none = tombstones stay.
-    pub collection_period: Option<Duration>,
-    /// Likewise.
+    /// Tombstone GC period for nodes started from now on. `None` disables GC.
+    pub gc_period: Option<Duration>,
+    /// The `unverified_start` setting for nodes started from now on.
     pub unverified_start: UnverifiedStart,
-    /// The keys that clients use. Of one that was collected no disk has a row.
+    /// The keys that clients use. Listed here because a garbage-collected key has no row on any
+    /// disk.
     pub keys: Vec<String>,
-    /// Those of the other kinds, whether nodes know them or not: their ids follow from what they are.
+    /// The bucket of each kind, whether or not it exists yet. IDs are derived from the definition.
     buckets: Vec<(Kind, BucketId)>,
-    /// Whether there is a bucket [`THIRD`].
+    /// True if the run has the bucket [`THIRD`].
     pub is_wide: bool,
-    /// Some node has just begun to serve.
-    pub risen: Arc<Notify>,
-    machines: BTreeMap<NodeId, Machine>,
-    /// For what is drawn at each start.
-    chance: SeededRng,
+    /// Notified when a node starts serving.
+    pub node_ready: Arc<Notify>,
+    machines: BTreeMap<NodeId, SimMachine>,
+    /// Generates start IDs.
+    rng: SeededRng,
     /// Seeds the disk of each new machine, if the nodes use the real storage engine.
     engine_seeds: Option<SeededRng>,
 }
 
-/// What a node runs on.
-pub struct Machine {
-    /// What its disk holds.
+/// The simulated hardware that a node runs on.
+pub struct SimMachine {
+    /// The contents of the disk.
     pub store: Arc<MemoryStore>,
     /// The real storage engine, if the node uses it. `store` is then the model of its contents.
     pub engine: Option<EngineDisk>,
     /// True from the corruption of a file until the damage is repaired.
     pub is_corrupt: bool,
-    /// How fast its disk is.
-    pub pace: Pace,
-    /// What it was told last to have on its disk for certain; lies beside the store.
+    /// The fsync latency of the disk.
+    pub pace: SyncLatency,
+    /// The last commit known to be durable, stored separately from the store.
     mark: DurableMark,
-    /// What it takes for the time of day.
+    /// The wall clock.
     pub clock: Arc<SimulatedClock>,
-    /// What went wrong with the disk in this life.
-    pub faults: Arc<Faults>,
-    /// What is known of the memory of the next life.
-    pub past: Past,
-    /// The view that its operator gave it. Once it has one of its own on its disk, it goes by that.
-    first: Arc<View>,
-    /// A node is on its way to a life here.
+    /// Disk faults injected since the node last started.
+    pub faults: Arc<StoreFaults>,
+    /// The disk history that the node is given at its next start.
+    pub disk_history: DiskHistory,
+    /// The view supplied by the operator, used until the node has persisted its own.
+    initial_view: Arc<View>,
+    /// True while a node is starting on this machine.
     is_starting: bool,
-    /// Nothing will ever run here again, and nobody looks at its disk.
-    is_gone: bool,
-    life: Option<Life>,
+    /// True if the machine is permanently shut down. Its disk is then ignored.
+    is_removed: bool,
+    process: Option<SimNodeProcess>,
 }
 
-/// From a start to a crash or stop.
-struct Life {
+/// A running node, from its start to a crash or shutdown.
+struct SimNodeProcess {
     node: Arc<Node>,
     writer: JoinHandle<()>,
-    rising: JoinHandle<()>,
+    startup: JoinHandle<()>,
 }
 
-impl Cluster {
-    /// Machines for so many nodes, none of which runs yet.
-    pub fn new(nodes: u32, hint_limits: HintLimits, chance: &mut SeededRng) -> Self {
+impl SimCluster {
+    /// Creates machines for `nodes` nodes without starting any of them.
+    pub fn new(nodes: u32, hint_limits: HintLimits, rng: &mut SeededRng) -> Self {
         let member = |id| Member {
             id: NodeId(id),
             incarnation: 0,
-            address: address_of(NodeId(id)),
+            address: node_address(NodeId(id)),
             zone: "z1".into(),
             weight: 1,
             state: MemberState::Active,
         };
         let members = (1..=nodes).map(member).collect();
-        let (view, _) = View::create(ClusterId([7; 16]), partitions(), COPIES, members)
-            .expect("enough nodes for the copies");
-        let first = Arc::new(view.clone());
-        let machine = |id| (NodeId(id), Machine::new(first.clone()));
-        let drawn = chance.draw();
-        Cluster {
-            network: Network::of_seed(drawn),
-            chance: SeededRng::of_seed(drawn ^ 0x57a7),
-            log: SeededLog::new(view, chance.draw()),
+        let (view, _) = View::create(ClusterId([7; 16]), partitions(), REPLICATION_FACTOR, members)
+            .expect("enough nodes for the replication factor");
+        let initial_view = Arc::new(view.clone());
+        let machine = |id| (NodeId(id), SimMachine::new(initial_view.clone()));
+        let seed = rng.next_u64();
+        SimCluster {
+            network: Network::with_seed(seed),
+            rng: SeededRng::from_seed(seed ^ 0x57a7),
+            log: SeededLog::new(view, rng.next_u64()),
             engine_seeds: None,
             hint_limits,
-            collection_period: None,
+            gc_period: None,
             unverified_start: UnverifiedStart::Serve,
             keys: Vec::new(),
-            buckets: Kind::ALL.into_iter().map(|kind| (kind, bucket_of(kind))).collect(),
+            buckets: Kind::ALL.into_iter().map(|kind| (kind, bucket_for_kind(kind))).collect(),
             is_wide: false,
-            risen: Arc::new(Notify::new()),
+            node_ready: Arc::new(Notify::new()),
             machines: (1..=nodes).map(machine).collect(),
         }
     }
 
-    /// Partitions have more owners than most keys have copies, before any node runs. So clients can make [`THIRD`].
-    pub fn widen(&mut self, chance: &mut SeededRng) {
-        let wish = Wish::Replicas { replicas: THIRD_COPIES };
-        let plan = Plan::of(&self.head(), &wish).expect("enough nodes for the owners");
+    /// Raises the number of owners per partition above the default replication factor, so that
+    /// clients can create [`THIRD`]. Must be called before any node starts.
+    pub fn widen(&mut self, rng: &mut SeededRng) {
+        let change = TopologyChange::Replicas { replicas: THIRD_REPLICAS };
+        let plan = RebalancePlan::new(&self.head(), &change).expect("enough nodes for the owners");
         let mut view = View::clone(&self.head());
         let mut next = |command| {
-            let entry = Entry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
-            view = view.apply(&entry).expect("nothing else moves");
+            let entry = MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
+            view = view.apply(&entry).expect("no other move is in progress");
             view.epoch()
         };
         next(plan.command());
-        let joint = next(Command::Begin { partitions: plan.order.clone() });
-        next(Command::Finish { partitions: plan.order.iter().map(|at| (*at, joint)).collect() });
-        let first = Arc::new(view.clone());
-        self.machines.values_mut().for_each(|machine| machine.first = first.clone());
-        self.log = SeededLog::new(view, chance.draw());
+        let joint = next(MembershipCommand::Begin { partitions: plan.order.clone() });
+        next(MembershipCommand::Finish {
+            partitions: plan.order.iter().map(|partition| (*partition, joint)).collect(),
+        });
+        let initial_view = Arc::new(view.clone());
+        self.machines.values_mut().for_each(|machine| machine.initial_view = initial_view.clone());
+        self.log = SeededLog::new(view, rng.next_u64());
         self.is_wide = true;
     }
 
@@ -192,91 +198,97 @@ impl Cluster {
         all
     }
 
-    /// The ring as it has been agreed on. Nodes may not know it yet.
+    /// Returns the latest committed view. Nodes may not have received it yet.
     pub fn head(&self) -> Arc<View> {
         self.log.shared_head()
     }
 
-    /// All nodes whose machines are there, whether they run or not.
+    /// Returns all nodes whose machine has not been removed, running or not.
     pub fn nodes(&self) -> Vec<NodeId> {
-        let there = self.machines.iter().filter(|(_, machine)| !machine.is_gone);
-        there.map(|(id, _)| *id).collect()
+        let present = self.machines.iter().filter(|(_, machine)| !machine.is_removed);
+        present.map(|(id, _)| *id).collect()
     }
 
-    /// The members of the ring, some of which may be gone for ever.
+    /// Returns the members of the ring, including those whose machine was removed.
     pub fn members(&self) -> Vec<NodeId> {
         self.head().members().iter().map(|member| member.id).collect()
     }
 
-    /// Whether it is a member of the ring.
+    /// Returns true if the node is a member of the ring.
     pub fn is_member(&self, id: NodeId) -> bool {
         self.head().member(id).is_some()
     }
 
-    /// A machine for a new member. Its operator gives it the ring as it is now.
+    /// Adds a machine for a new member, with the current view as its initial view.
     pub fn add_machine(&mut self, id: NodeId) {
-        let before = self.machines.insert(id, Machine::new(self.head()));
-        assert!(before.is_none(), "{id} was given to a node before");
+        let before = self.machines.insert(id, SimMachine::new(self.head()));
+        assert!(before.is_none(), "node ID {id} is already in use");
     }
 
-    /// The machine is switched off for ever, and its disk with it.
+    /// Shuts a machine down permanently and discards its disk.
     pub fn remove_machine(&mut self, id: NodeId) {
         self.end(id);
-        self.machine_mut(id).is_gone = true;
-        self.network.wake(id);
+        self.machine_mut(id).is_removed = true;
+        self.network.resume(id);
     }
 
-    /// Whether nothing will ever run there again.
-    pub fn is_gone(&self, id: NodeId) -> bool {
-        self.machines.get(&id).is_none_or(|machine| machine.is_gone)
+    /// Returns true if the machine was removed or never existed.
+    pub fn is_removed(&self, id: NodeId) -> bool {
+        self.machines.get(&id).is_none_or(|machine| machine.is_removed)
     }
 
-    /// Whether a node is just being started there.
+    /// Returns true if a node is starting on the machine.
     pub fn is_starting(&self, id: NodeId) -> bool {
         self.machines[&id].is_starting
     }
 
-    /// This node leads the log from now on. It has all that was agreed on, as whoever is elected has, and takes that over.
-    pub fn lead(&self, leader: NodeId) {
-        self.log.lead(Some(leader));
+    /// Makes a node the leader of the membership log. Like an elected Raft leader it has all
+    /// committed entries, so it adopts the latest view.
+    pub fn set_leader(&self, leader: NodeId) {
+        self.log.set_leader(Some(leader));
         let Some(node) = self.node(leader) else { return };
-        let (head, known) = (self.log.head(), node.view().epoch());
-        let missed: Vec<Entry> = self.log.entries_since(known);
+        let (head, node_epoch) = (self.log.head(), node.view().epoch());
+        let missed: Vec<MembershipEntry> = self.log.entries_since(node_epoch);
         if !missed.is_empty() {
             tokio::spawn(async move { node.adopt(head, &missed, Vec::new()).await });
         }
     }
 
-    /// The nodes that run; paused ones do.
+    /// Returns the running nodes, including paused ones.
     pub fn up(&self) -> Vec<NodeId> {
         let machines = self.machines.iter();
-        machines.filter(|(_, machine)| machine.life.is_some()).map(|(id, _)| *id).collect()
+        machines.filter(|(_, machine)| machine.process.is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// Whether it runs.
+    /// Returns true if the node is running.
     pub fn is_up(&self, id: NodeId) -> bool {
-        self.machines[&id].life.is_some()
+        self.machines[&id].process.is_some()
     }
 
-    /// One machine.
-    pub fn machine(&self, id: NodeId) -> &Machine {
+    /// Returns the machine of a node.
+    pub fn machine(&self, id: NodeId) -> &SimMachine {
         &self.machines[&id]
     }
 
-    /// One machine, to be changed.
-    pub fn machine_mut(&mut self, id: NodeId) -> &mut Machine {
+    /// Returns the machine of a node for modification.
+    pub fn machine_mut(&mut self, id: NodeId) -> &mut SimMachine {
         self.machines.get_mut(&id).expect("a node of this cluster")
     }
 
-    /// What a node needs for a new life on whatever its disk holds; nothing if what lies there says that it is a member no
-    /// longer. Making it takes virtual time, in which the cluster must not be held: see [`Start::done`].
-    pub fn start(&mut self, id: NodeId) -> Option<Start> {
+    /// Prepares to start a node from the current contents of its disk. Returns `None` if the stored
+    /// view shows that it is no longer a member. The start itself takes virtual time, during which
+    /// the cluster must not be borrowed; see [`PendingStart::launch`].
+    pub fn start(&mut self, id: NodeId) -> Option<PendingStart> {
         let machine = self.machines.get_mut(&id).expect("a node of this cluster");
-        assert!(!machine.is_starting && !machine.is_gone, "{id} starts once");
-        let view = stored_view(&machine.store).map_or_else(|| machine.first.clone(), Arc::new);
+        assert!(
+            !machine.is_starting && !machine.is_removed,
+            "{id} is already starting or was removed"
+        );
+        let view =
+            stored_view(&machine.store).map_or_else(|| machine.initial_view.clone(), Arc::new);
         view.member(id)?;
         machine.is_starting = true;
-        machine.faults = Faults::new();
+        machine.faults = StoreFaults::new();
         let store = match &mut self.engine_seeds {
             Some(seeds) => {
                 let new = || EngineDisk::new(machine.store.clone(), seeds.split());
@@ -285,19 +297,20 @@ impl Cluster {
             None => Ok(machine.store.clone() as _),
         };
         let store = store.map(|store| Arc::new(FaultyStore::new(store, machine.faults.clone())));
-        let start_id = self.chance.draw();
-        // each start may be an update to another version, or the way back from one
-        self.network.set_dialect(id, Dialect::ALL[start_id as usize % Dialect::ALL.len()]);
-        Some(Start {
+        let start_id = self.rng.next_u64();
+        // Each start may upgrade or downgrade the node's protocol version.
+        self.network
+            .set_wire_version(id, WireVersion::ALL[start_id as usize % WireVersion::ALL.len()]);
+        Some(PendingStart {
             id,
             store,
             pace: machine.pace.clone(),
             mark: machine.mark.clone(),
             clock: machine.clock.clone(),
-            past: std::mem::replace(&mut machine.past, Past::Whole),
+            disk_history: std::mem::replace(&mut machine.disk_history, DiskHistory::Intact),
             start_id,
             hint_limits: self.hint_limits,
-            collection_period: self.collection_period,
+            gc_period: self.gc_period,
             unverified_start: self.unverified_start,
             view,
             log: self.log.clone(),
@@ -305,20 +318,21 @@ impl Cluster {
         })
     }
 
-    /// A start from a copy of a node's disk, on another machine that nobody else can reach, while the node may serve.
-    pub fn twin(&mut self, id: NodeId) -> Option<Start> {
+    /// Prepares to start a duplicate of a node from a copy of its disk, while the original may
+    /// still be serving. The duplicate accepts no inbound connections.
+    pub fn start_duplicate(&mut self, id: NodeId) -> Option<PendingStart> {
         let machine = &self.machines[&id];
-        let store = Arc::new(FaultyStore::new(Arc::new(machine.store.copy()), Faults::new()));
-        Some(Start {
+        let store = Arc::new(FaultyStore::new(Arc::new(machine.store.copy()), StoreFaults::new()));
+        Some(PendingStart {
             id,
             store: Ok(store),
-            pace: Pace::from(SYNC),
+            pace: SyncLatency::from(SYNC_LATENCY),
             mark: DurableMark::in_memory(),
             clock: machine.clock.clone(),
-            past: Past::Whole,
-            start_id: self.chance.draw(),
+            disk_history: DiskHistory::Intact,
+            start_id: self.rng.next_u64(),
             hint_limits: self.hint_limits,
-            collection_period: self.collection_period,
+            gc_period: self.gc_period,
             unverified_start: self.unverified_start,
             view: Arc::new(stored_view(&machine.store)?),
             log: self.log.clone(),
@@ -326,139 +340,142 @@ impl Cluster {
         })
     }
 
-    /// The disk of a node that does not run is what it was when this copy was made, and so is the mark beside it.
-    pub fn put_back(&mut self, id: NodeId, copy: &MemoryStore) {
+    /// Restores the disk of a stopped node from a copy and resets its durable mark, so that the
+    /// rollback is not detectable locally.
+    pub fn restore_disk(&mut self, id: NodeId, copy: &MemoryStore) {
         let machine = self.machine_mut(id);
         machine.store.restore(copy);
         machine.mark = DurableMark::in_memory();
-        machine.past = Past::Whole;
+        machine.disk_history = DiskHistory::Intact;
     }
 
-    /// It did not start.
+    /// Records that a node failed to start.
     pub fn failed_to_start(&mut self, id: NodeId) {
         self.machine_mut(id).is_starting = false;
     }
 
-    /// The node runs from now on.
-    pub fn started(&mut self, started: Started) {
-        let Started { node, writer } = started;
+    /// Connects a started node to the network and marks it as running.
+    pub fn started(&mut self, started: StartedNode) {
+        let StartedNode { node, writer } = started;
         let machine = self.machines.get_mut(&node.id()).expect("a node of this cluster");
         machine.is_starting = false;
-        if machine.is_gone {
+        if machine.is_removed {
             node.halt();
             writer.abort();
             return;
         }
-        assert!(machine.life.is_none(), "{} lives once", node.id());
+        assert!(machine.process.is_none(), "{} is already running", node.id());
         self.network.plug(node.clone());
-        let rising = node.clone();
-        // it may have to wait for others; its own storage's failures are seen elsewhere
-        let risen = self.risen.clone();
-        let rising = tokio::spawn(async move {
-            if rising.rise().await.is_ok() {
-                risen.notify_one();
+        let startup = node.clone();
+        // Startup may wait for other nodes. Local storage failures are detected elsewhere.
+        let node_ready = self.node_ready.clone();
+        let startup = tokio::spawn(async move {
+            if startup.start_serving().await.is_ok() {
+                node_ready.notify_one();
             }
         });
-        machine.life = Some(Life { node, writer, rising });
+        machine.process = Some(SimNodeProcess { node, writer, startup });
     }
 
-    /// Power loss: of what was not synced the first few batches survive.
-    pub fn crash(&mut self, id: NodeId, spared: usize) {
+    /// Simulates a power failure in which the first `surviving_batches` unsynced batches survive.
+    pub fn crash(&mut self, id: NodeId, surviving_batches: usize) {
         let machine = self.machine_mut(id);
         machine.engine.iter_mut().for_each(EngineDisk::crash);
         self.end(id);
-        self.machines[&id].store.crash(spared);
+        self.machines[&id].store.crash(surviving_batches);
     }
 
-    /// The node runs no longer; its disk has what was synced and what was not. It leads no longer either: when it is back,
-    /// it may lack what was agreed on last, and has to be elected like anybody.
+    /// Terminates a node, leaving both synced and unsynced data on its disk. The node also loses
+    /// leadership: after a restart it may lack the latest entries and must be elected again.
     pub fn end(&mut self, id: NodeId) {
         self.network.unplug(id);
         if self.log.leader() == Some(id) {
-            self.log.lead(None);
+            self.log.set_leader(None);
         }
-        if let Some(life) = self.machine_mut(id).life.take() {
-            life.node.halt();
-            life.rising.abort();
-            life.writer.abort();
+        if let Some(process) = self.machine_mut(id).process.take() {
+            process.node.halt();
+            process.startup.abort();
+            process.writer.abort();
         }
         self.machine_mut(id).engine.iter_mut().for_each(EngineDisk::close);
     }
 
-    /// The running node.
+    /// Returns the node if it is running.
     pub fn node(&self, id: NodeId) -> Option<Arc<Node>> {
-        self.machines[&id].life.as_ref().map(|life| life.node.clone())
+        self.machines[&id].process.as_ref().map(|process| process.node.clone())
     }
 
-    /// How a running node says it is; nothing if it is about to end.
+    /// Returns the status of a node, or `None` if it is down or shutting down.
     pub fn status(&self, id: NodeId) -> Option<NodeStatus> {
-        match self.ask_as_operator(id, Request::Status(StatusQuery {}))? {
+        match self.call_as_operator(id, Request::Status(StatusQuery {}))? {
             Reply::Status(status) => Some(*status),
             _ => None,
         }
     }
 
-    /// An operator decides that what a node has of a partition is all there is.
+    /// Accepts data loss as an operator: declares the node's copy of a partition complete.
     pub fn accept_loss(&self, id: NodeId, partition: Partition) {
         let run = RepairRun { partition: Some(partition.0), accept_loss: true };
-        self.ask_as_operator(id, Request::RepairRun(run));
+        self.call_as_operator(id, Request::RepairRun(run));
     }
 
-    fn ask_as_operator(&self, id: NodeId, request: Request) -> Option<Reply> {
+    fn call_as_operator(&self, id: NodeId, request: Request) -> Option<Reply> {
         let node = self.node(id)?;
         let envelope = Envelope {
             epoch: node.view().epoch(),
-            left_ms: 1000,
+            remaining_ms: 1000,
             operation: 0,
-            bucket: BucketId::default_bucket(COPIES),
+            bucket: BucketId::default_bucket(REPLICATION_FACTOR),
             trace: false,
             role: Role::Operator,
         };
         let caller = Caller {
-            holder: Holder::named("operator", Roles::of(&[Role::Operator])),
+            holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),
             node: None,
             address: None,
         };
         match node.handle(caller, envelope, request) {
-            Answer::Now(reply) => Some(reply),
-            Answer::Later(_) => None,
+            HandlerReply::Ready(reply) => Some(reply),
+            HandlerReply::Deferred(_) => None,
         }
     }
 
-    /// The bucket that a key lies in by its name, and the rest of it: before a slash is the kind of the bucket, a few names are in
-    /// [`SECOND`] and [`THIRD`], and all others in the bucket that is always there.
+    /// Maps a key name to its bucket and key. A prefix before a slash names the kind of the bucket.
+    /// A few names belong to [`SECOND`] and [`THIRD`], and all others to the default bucket.
     pub fn locate<'a>(&self, name: &'a str) -> (BucketId, &'a str) {
-        let Some((word, key)) = name.split_once('/') else {
-            let registers = |bucket, copies| BucketId::of(bucket, Kind::Register.word(), copies, 0);
+        let Some((kind_name, key)) = name.split_once('/') else {
+            let registers =
+                |bucket, replicas| BucketId::new(bucket, Kind::Register.as_str(), replicas, 0);
             let bucket = match name {
-                _ if SECOND_KEYS.contains(&name) => registers(SECOND, SECOND_COPIES),
-                _ if THIRD_KEYS.contains(&name) => registers(THIRD, THIRD_COPIES),
-                _ => BucketId::default_bucket(COPIES),
+                _ if SECOND_KEYS.contains(&name) => registers(SECOND, SECOND_REPLICAS),
+                _ if THIRD_KEYS.contains(&name) => registers(THIRD, THIRD_REPLICAS),
+                _ => BucketId::default_bucket(REPLICATION_FACTOR),
             };
             return (bucket, name);
         };
         let mut buckets = self.buckets.iter();
-        let found = buckets.find(|(kind, _)| kind.word() == word).expect("a bucket of this run");
+        let found =
+            buckets.find(|(kind, _)| kind.as_str() == kind_name).expect("a bucket of this run");
         (found.1, key)
     }
 
-    /// The bucket that a key lies in.
+    /// Returns the bucket of a key.
     pub fn bucket(&self, name: &str) -> BucketId {
         self.locate(name).0
     }
 
-    /// How many copies of a key there are, if partitions have as many owners.
-    pub fn copies(&self, name: &str) -> u8 {
+    /// Returns the replication factor of a key, assuming partitions have enough owners.
+    pub fn replicas(&self, name: &str) -> u8 {
         match name {
-            _ if SECOND_KEYS.contains(&name) => SECOND_COPIES,
-            _ if THIRD_KEYS.contains(&name) => THIRD_COPIES,
-            _ => COPIES,
+            _ if SECOND_KEYS.contains(&name) => SECOND_REPLICAS,
+            _ if THIRD_KEYS.contains(&name) => THIRD_REPLICAS,
+            _ => REPLICATION_FACTOR,
         }
     }
 
-    /// The name of the key in a data row, as clients and histories call it.
-    pub fn name_of(&self, data_row: &Bytes) -> String {
-        let key = key_of(data_row);
+    /// Returns the name that clients and histories use for the key of a data row.
+    pub fn key_name(&self, data_row: &Bytes) -> String {
+        let key = row_key(data_row);
         let bucket = rows::bucket_and_key(data_row).map(|(bucket, _)| bucket);
         match self.buckets.iter().find(|(_, id)| Some(*id) == bucket) {
             Some((kind, _)) => format!("{kind}/{key}"),
@@ -466,118 +483,119 @@ impl Cluster {
         }
     }
 
-    /// What a token says; nothing if it says nothing.
-    pub fn context_in(&self, name: &str, token: &Bytes) -> Option<Context> {
+    /// Decodes a context token. Returns `None` for an empty token.
+    pub fn decode_context(&self, name: &str, token: &Bytes) -> Option<CausalContext> {
         if token.is_empty() {
             return None;
         }
         let (bucket, key) = self.locate(name);
         let token = ContextToken::from(token.clone());
         let cluster = self.head().cluster().0;
-        Some(token.open(&SECRET, &cluster, &bucket.0, key.as_bytes()).expect("a node sealed it"))
+        Some(token.open(&SECRET, &cluster, &bucket.0, key.as_bytes()).expect("valid context token"))
     }
 
-    /// Who owns a key, with all who will while it moves: those whose records count.
+    /// Returns the owners of a key, including future owners while its partition is moving.
     pub fn owners(&self, key: &str) -> Vec<NodeId> {
-        self.head().owners(self.partition(key)).first(self.copies(key)).all()
+        self.head().owners(self.partition(key)).first(self.replicas(key)).all()
     }
 
     fn token(&self, key: &str) -> Token {
         let (bucket, key) = self.locate(key);
-        Token::of(&bucket.0, key.as_bytes())
+        Token::for_key(&bucket.0, key.as_bytes())
     }
 
-    /// Where a key lies.
+    /// Returns the partition of a key.
     pub fn partition(&self, key: &str) -> Partition {
-        partitions().of(self.token(key))
+        partitions().for_token(self.token(key))
     }
 
-    /// The row of a key.
+    /// Returns the data row of a key.
     pub fn row(&self, key: &str) -> Bytes {
         let token = self.token(key);
         let (bucket, key) = self.locate(key);
-        rows::data(partitions().of(token), token, bucket, key.as_bytes())
+        rows::data(partitions().for_token(token), token, bucket, key.as_bytes())
     }
 }
 
-/// The bucket that clients make when a run begins: two copies, so that the third owner of a partition holds nothing of it.
+/// A bucket created at the start of a run. It has two replicas, so the third owner of a partition
+/// stores none of its keys.
 pub const SECOND: &str = "second";
 
-/// Copies of each key in it.
-pub const SECOND_COPIES: u8 = 2;
+/// The replication factor of [`SECOND`].
+pub const SECOND_REPLICAS: u8 = 2;
 
-/// Its keys. All others are in the bucket that every cluster has.
+/// The keys in [`SECOND`].
 pub const SECOND_KEYS: [&str; 3] = ["p", "q", "r"];
 
-/// The bucket that clients make besides in some runs: as many copies as partitions have owners in the beginning. Later they
-/// may have fewer, and as many again.
+/// A bucket created in some runs. Its replication factor equals the initial number of owners per
+/// partition, which may later be lowered and raised again.
 pub const THIRD: &str = "third";
 
-/// Copies of each key in it.
-pub const THIRD_COPIES: u8 = COPIES + 2;
+/// The replication factor of [`THIRD`].
+pub const THIRD_REPLICAS: u8 = REPLICATION_FACTOR + 2;
 
-/// Its keys.
+/// The keys in [`THIRD`].
 pub const THIRD_KEYS: [&str; 3] = ["s", "t", "u"];
 
-/// The bucket of a kind. It is called after it.
-fn bucket_of(kind: Kind) -> BucketId {
-    BucketId::of(kind.word(), kind.word(), COPIES, 0)
+/// Returns the ID of the bucket named after `kind`.
+fn bucket_for_kind(kind: Kind) -> BucketId {
+    BucketId::new(kind.as_str(), kind.as_str(), REPLICATION_FACTOR, 0)
 }
 
 fn partitions() -> Partitions {
     Partitions::new(PARTITIONS).expect("a power of two")
 }
 
-/// Where the others reach a node: no two have the same address.
-pub fn address_of(id: NodeId) -> SocketAddr {
-    let port = u16::try_from(id.0).expect("few nodes");
+/// Returns a unique network address for a node.
+pub fn node_address(id: NodeId) -> SocketAddr {
+    let port = u16::try_from(id.0).expect("node ID fits in a port number");
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
 /// Returns true if the node is starting, recovering or repairing quarantined data.
 pub fn is_repairing(status: &NodeStatus) -> bool {
-    !status.rising.is_empty()
-        || status.partitions_in_doubt > 0
-        || status.keys_in_doubt > 0
+    !status.starting_reason.is_empty()
+        || status.unverified_partitions > 0
+        || status.unverified_keys > 0
         || status.quarantined_ranges > 0
 }
 
-/// The view that a node has written down.
+/// Returns the view that a node has persisted.
 pub fn stored_view(store: &MemoryStore) -> Option<View> {
-    let sealed = store.get(Space::Meta, rows::VIEW).expect("memory does not fail")?;
-    let bytes = meta::open(rows::VIEW, &sealed).expect("nobody damages this row");
-    Some(postcard::from_bytes(&bytes).expect("a node writes whole views"))
+    let sealed = store.get(Keyspace::Meta, rows::VIEW).expect("in-memory store cannot fail")?;
+    let bytes = meta::open(rows::VIEW, &sealed).expect("the view row is never corrupted");
+    Some(postcard::from_bytes(&bytes).expect("stored view is valid"))
 }
 
-impl Machine {
-    fn new(first: Arc<View>) -> Self {
-        Machine {
+impl SimMachine {
+    fn new(initial_view: Arc<View>) -> Self {
+        SimMachine {
             store: Arc::new(MemoryStore::new()),
             engine: None,
             is_corrupt: false,
-            pace: Pace::from(SYNC),
+            pace: SyncLatency::from(SYNC_LATENCY),
             mark: DurableMark::in_memory(),
             clock: Arc::new(SimulatedClock::starting_at(WALL_MS)),
-            faults: Faults::new(),
-            past: Past::None,
-            first,
+            faults: StoreFaults::new(),
+            disk_history: DiskHistory::None,
+            initial_view,
             is_starting: false,
-            is_gone: false,
-            life: None,
+            is_removed: false,
+            process: None,
         }
     }
 }
 
-/// A node that is about to start.
-pub struct Start {
+/// The inputs needed to start a node.
+pub struct PendingStart {
     id: NodeId,
     store: Result<Arc<FaultyStore>, StoreError>,
-    pace: Pace,
+    pace: SyncLatency,
     mark: DurableMark,
     clock: Arc<SimulatedClock>,
-    past: Past,
+    disk_history: DiskHistory,
     start_id: u64,
-    collection_period: Option<Duration>,
+    gc_period: Option<Duration>,
     unverified_start: UnverifiedStart,
     hint_limits: HintLimits,
     view: Arc<View>,
@@ -585,73 +603,76 @@ pub struct Start {
     network: Arc<Network>,
 }
 
-/// A node that has started, and nobody can reach yet.
-pub struct Started {
+/// A started node that is not yet connected to the network.
+pub struct StartedNode {
     node: Arc<Node>,
     writer: JoinHandle<()>,
 }
 
-impl Started {
-    /// Lets it ask the others whether it may serve, and ends it. Whether it would have served.
+impl StartedNode {
+    /// Runs the node's startup checks against its peers, then stops it. Returns true if it would
+    /// have started serving.
     pub async fn would_serve(self) -> bool {
-        let outcome = self.node.rise().await;
+        let outcome = self.node.start_serving().await;
         self.node.halt();
         self.writer.abort();
         outcome.is_ok()
     }
 }
 
-impl Start {
-    /// Starts it.
+impl PendingStart {
+    /// Starts the node.
     ///
     /// # Errors
-    /// Its storage failed, or what lies there is no data directory.
-    pub async fn done(self) -> Result<Started, StoreError> {
-        let (disk, writer) = Disk::on_task(self.store?, self.pace, Some(self.mark))?;
-        let parts = Parts {
+    /// Fails if the storage fails or does not contain a valid data directory.
+    pub async fn launch(self) -> Result<StartedNode, StoreError> {
+        let (disk, writer) = CommitQueue::on_task(self.store?, self.pace, Some(self.mark))?;
+        let parts = NodeParts {
             id: self.id,
             view: self.view,
             secret: SECRET,
             transport: self.network.port(self.id),
-            log: self.log.port(self.id),
+            log: self.log.handle_for(self.id),
             disk: Arc::new(disk),
             clock: self.clock,
-            past: self.past,
+            disk_history: self.disk_history,
             start_id: self.start_id,
             hint_limits: self.hint_limits,
-            collection_period: self.collection_period,
+            gc_period: self.gc_period,
             unverified_start: self.unverified_start,
             scrub_period: SCRUB_PERIOD,
             recovery_delay: atoll_node::RECOVERY_DELAY,
             clock_bound: atoll_node::CLOCK_BOUND,
             certificate: Arc::default(),
         };
-        Ok(Started { node: Node::start(parts).await?, writer })
+        Ok(StartedNode { node: Node::start(parts).await?, writer })
     }
 }
 
-/// What lies in a row of a store.
-pub enum Lies {
-    /// A state, of this key.
-    State(State),
-    /// Something that is not what was written.
+/// The decoded content of a stored row.
+pub enum RowContent {
+    /// A valid state.
+    State(CrdtState),
+    /// A corrupt record.
     Damaged,
 }
 
-/// What a data row or the value of a hint's row holds.
-pub fn read(space: Space, row: &Bytes, value: &Bytes) -> (Bytes, Lies) {
+/// Decodes a data row or a hint row. Returns the corresponding data row and the content.
+pub fn decode_row(space: Keyspace, row: &Bytes, value: &Bytes) -> (Bytes, RowContent) {
     let data_row = match space {
-        Space::Hints => rows::data_of_hint(row),
-        Space::Data | Space::Meta | Space::Digests | Space::Quarantine | Space::Mirror => {
-            row.clone()
-        }
+        Keyspace::Hints => rows::data_of_hint(row),
+        Keyspace::Data
+        | Keyspace::Meta
+        | Keyspace::Digests
+        | Keyspace::Quarantine
+        | Keyspace::Mirror => row.clone(),
     };
-    let lies = Record::decode(row, value).map(|record| Lies::State(record.state));
-    (data_row, lies.unwrap_or(Lies::Damaged))
+    let content = StoredRecord::decode(row, value).map(|record| RowContent::State(record.state));
+    (data_row, content.unwrap_or(RowContent::Damaged))
 }
 
-/// The key in the name of a data row, as text.
-pub fn key_of(data_row: &Bytes) -> String {
+/// Returns the key of a data row as text.
+pub fn row_key(data_row: &Bytes) -> String {
     let key = rows::bucket_and_key(data_row).map(|(_, key)| key).unwrap_or_default();
     String::from_utf8_lossy(&key).into_owned()
 }

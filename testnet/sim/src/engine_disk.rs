@@ -7,27 +7,27 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use atoll_engine::{Corruption, MemoryFs, SECTOR_BYTES, Settings};
+use atoll_engine::{Corruption, EngineSettings, MemoryFs, SECTOR_BYTES};
 use atoll_node::storage::{
-    Damage, Page, ReadError, Room, Snapshot, Space, Store, StoreError, Verified, Write,
-    engine::EngineStore, memory::MemoryStore,
+    DiskCapacity, Keyspace, RowWrite, Store, StoreDamage, StoreError, StorePage, StoreReadError,
+    StoreSnapshot, VerifyProgress, engine::EngineStore, memory::MemoryStore,
 };
 use atoll_transport::rng::SeededRng;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-type Rows = BTreeMap<(Space, Bytes), Bytes>;
+type ModelRows = BTreeMap<(Keyspace, Bytes), Bytes>;
 
 /// The files of one machine.
 pub struct EngineDisk {
     fs: MemoryFs,
-    settings: Settings,
+    settings: EngineSettings,
     model: Arc<MemoryStore>,
     /// The store of the running node.
     store: Option<Arc<CheckedStore>>,
     /// The model's rows when the store was closed. Faults that replace a whole disk change only
     /// the model; the next start sees the difference and writes new files.
-    rows_at_close: Rows,
+    rows_at_close: ModelRows,
     random: SeededRng,
     violations: Arc<Mutex<Vec<String>>>,
 }
@@ -50,9 +50,9 @@ impl FileFault {
 
 /// The result of reading a copy of the files from start to end with a new engine.
 pub struct Inspection {
-    rows: Rows,
+    rows: ModelRows,
     /// The damage that the engine reported.
-    pub damage: Vec<Damage>,
+    pub damage: Vec<StoreDamage>,
     /// True if the engine reported the loss of rows that it cannot name.
     pub has_unknown_loss: bool,
 }
@@ -64,14 +64,14 @@ impl Inspection {
     }
 
     /// Returns the rows of a space that the model has and the engine could not read.
-    pub fn unreadable(&self, model: &MemoryStore, space: Space) -> Vec<Bytes> {
+    pub fn unreadable(&self, model: &MemoryStore, space: Keyspace) -> Vec<Bytes> {
         let rows = rows_in(model, space).into_iter();
         let lost = rows.filter(|(row, value)| self.rows.get(&(space, row.clone())) != Some(value));
         lost.map(|(row, _)| row).collect()
     }
 
     /// Describes a row that differs from the model although no damage was reported for it.
-    fn silent_difference(&self, model: &Rows) -> Option<String> {
+    fn silent_difference(&self, model: &ModelRows) -> Option<String> {
         let mut names = model.keys().chain(self.rows.keys()).filter(|_| !self.has_unknown_loss);
         let (space, row) = names.find(|name| match self.rows.get(name) {
             Some(value) => model.get(name) != Some(value),
@@ -85,11 +85,11 @@ impl EngineDisk {
     /// Creates an empty disk. Memtables and WAL segments are so small that a run flushes,
     /// compacts and recycles files many times.
     pub fn new(model: Arc<MemoryStore>, mut random: SeededRng) -> EngineDisk {
-        let settings = Settings {
-            memtable_bytes: random.of(&[2 << 10, 6 << 10, 16 << 10]),
-            segment_bytes: random.of(&[8 << 10, 32 << 10]),
+        let settings = EngineSettings {
+            memtable_bytes: random.choose(&[2 << 10, 6 << 10, 16 << 10]),
+            segment_bytes: random.choose(&[8 << 10, 32 << 10]),
             has_threads: false,
-            ..Settings::default()
+            ..EngineSettings::default()
         };
         let (fs, violations) = Default::default();
         EngineDisk {
@@ -97,7 +97,7 @@ impl EngineDisk {
             settings,
             model,
             store: None,
-            rows_at_close: Rows::new(),
+            rows_at_close: ModelRows::new(),
             random,
             violations,
         }
@@ -114,7 +114,7 @@ impl EngineDisk {
             self.fs = MemoryFs::default();
             let writes = rows.into_iter();
             let writes =
-                writes.map(|((space, row), value)| Write { space, row, value: Some(value) });
+                writes.map(|((space, row), value)| RowWrite { space, row, value: Some(value) });
             let engine = self.open_engine(&self.fs)?;
             engine.apply(&writes.collect::<Vec<_>>())?;
             engine.sync()?;
@@ -143,20 +143,21 @@ impl EngineDisk {
     /// synced and a prefix of the remaining batches.
     pub fn crash(&mut self) {
         let Some(store) = self.store.take() else { return };
-        self.fs = self.fs.after_crash(self.random.draw());
+        self.fs = self.fs.after_crash(self.random.next_u64());
         drop(store.engine.write().take());
         let found = self.inspect(None);
         let difference = |batches| {
-            let model = self.model.twin();
+            let model = self.model.clone_state();
             model.crash(batches);
             found.silent_difference(&all_rows(&model))
         };
-        let kept = (0..=self.model.unsynced()).rev().find(|kept| difference(*kept).is_none());
-        if kept.is_none() {
+        let surviving =
+            (0..=self.model.unsynced()).rev().find(|surviving| difference(*surviving).is_none());
+        if surviving.is_none() {
             let first = difference(0).unwrap_or_default();
             self.violations.lock().push(format!("after a power failure, {first}"));
         }
-        self.model.crash(kept.unwrap_or(0));
+        self.model.crash(surviving.unwrap_or(0));
         self.rows_at_close = all_rows(&self.model);
     }
 
@@ -194,7 +195,7 @@ impl EngineDisk {
     pub fn draw_fault(&mut self) -> Option<FileFault> {
         let (file, offset) = self.draw_position()?;
         let sector = offset - offset % SECTOR_BYTES;
-        let sectors = sector..sector + SECTOR_BYTES * self.random.of(&[1, 1, 8]);
+        let sectors = sector..sector + SECTOR_BYTES * self.random.choose(&[1, 1, 8]);
         let corruption = match self.random.below(if self.store.is_some() { 6 } else { 8 }) {
             0..=2 => Corruption::FlipBit { offset, bit: self.random.below(8) as u32 },
             3 => Corruption::Zero(sectors),
@@ -216,8 +217,8 @@ impl EngineDisk {
         let copy = self.fs.copy();
         fault.inspect(|fault| copy.corrupt(&fault.file, &fault.corruption));
         let read = |engine: EngineStore| {
-            let (mut rows, mut damage) = (Rows::new(), engine.damage());
-            for space in Space::ALL {
+            let (mut rows, mut damage) = (ModelRows::new(), engine.damage());
+            for space in Keyspace::ALL {
                 let page = engine.read_page(space, b"", None, usize::MAX)?;
                 rows.extend(page.rows.into_iter().map(|(row, value)| ((space, row), value)));
                 damage.extend(page.damage);
@@ -228,7 +229,7 @@ impl EngineDisk {
             self.violations
                 .lock()
                 .push(format!("the engine does not open after {fault:?}: {error}"));
-            Inspection { rows: Rows::new(), damage: Vec::new(), has_unknown_loss: true }
+            Inspection { rows: ModelRows::new(), damage: Vec::new(), has_unknown_loss: true }
         })
     }
 
@@ -253,7 +254,7 @@ impl EngineDisk {
         }
         let types: Vec<_> = by_type.values().collect();
         let files = types.get(self.random.below(types.len().max(1) as u64) as usize)?;
-        let (name, length) = self.random.of(files);
+        let (name, length) = self.random.choose(files);
         Some((name, self.random.below(length as u64) as usize))
     }
 }
@@ -262,18 +263,18 @@ fn file_type(name: &str) -> &str {
     name.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '-')
 }
 
-fn rows_in(model: &MemoryStore, space: Space) -> Vec<(Bytes, Bytes)> {
+fn rows_in(model: &MemoryStore, space: Keyspace) -> Vec<(Bytes, Bytes)> {
     model.scan(space, b"", None, usize::MAX).expect("the model does not fail")
 }
 
-fn all_rows(model: &MemoryStore) -> Rows {
+fn all_rows(model: &MemoryStore) -> ModelRows {
     let rows = |space| rows_in(model, space).into_iter().map(move |(k, v)| ((space, k), v));
-    Space::ALL.into_iter().flat_map(rows).collect()
+    Keyspace::ALL.into_iter().flat_map(rows).collect()
 }
 
 /// The store that the node uses.
 struct CheckedStore {
-    /// `None` once the node has ended. Its remaining tasks must not touch the files.
+    /// `None` once the node has stopped. Its remaining tasks must not touch the files.
     engine: RwLock<Option<EngineStore>>,
     model: Arc<MemoryStore>,
     violations: Arc<Mutex<Vec<String>>>,
@@ -285,7 +286,7 @@ impl CheckedStore {
         action: impl FnOnce(&EngineStore) -> Result<T, E>,
     ) -> Result<T, E> {
         let engine = self.engine.read();
-        action(engine.as_ref().ok_or_else(|| StoreError("the node has ended".into()))?)
+        action(engine.as_ref().ok_or_else(|| StoreError("the node has stopped".into()))?)
     }
 
     fn maintain(&self, steps: usize) -> Result<(), StoreError> {
@@ -297,7 +298,7 @@ impl CheckedStore {
         Ok(())
     }
 
-    fn check(&self, is_equal: bool, space: Space, row: &[u8]) {
+    fn check(&self, is_equal: bool, space: Keyspace, row: &[u8]) {
         if !is_equal {
             let row = row.escape_ascii();
             let text = format!("a read of {space:?} at {row} is wrong and reported no damage");
@@ -306,9 +307,12 @@ impl CheckedStore {
     }
 
     /// Makes the selected rows of the model what the engine now returns for them.
-    fn adopt_engine_rows(&self, selects: impl Fn(Space, &[u8]) -> bool) -> Result<(), StoreError> {
+    fn adopt_engine_rows(
+        &self,
+        selects: impl Fn(Keyspace, &[u8]) -> bool,
+    ) -> Result<(), StoreError> {
         let mut writes = Vec::new();
-        for space in Space::ALL {
+        for space in Keyspace::ALL {
             let page = self.with(|engine| engine.read_page(space, b"", None, usize::MAX))?;
             let is_damaged = |row: &Bytes| page.damage.iter().any(|one| one.covers(space, row));
             let mut rows: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
@@ -319,7 +323,7 @@ impl CheckedStore {
             }
             rows.extend(page.rows.iter().map(|(row, value)| (row.clone(), Some(value.clone()))));
             let rows = rows.into_iter().filter(|(row, _)| selects(space, row));
-            writes.extend(rows.map(|(row, value)| Write { space, row, value }));
+            writes.extend(rows.map(|(row, value)| RowWrite { space, row, value }));
         }
         self.model.apply(&writes)?;
         self.sync()
@@ -327,13 +331,13 @@ impl CheckedStore {
 }
 
 impl Store for CheckedStore {
-    fn get(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         Ok(self.read(space, row)?)
     }
 
     fn scan(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
@@ -343,7 +347,7 @@ impl Store for CheckedStore {
         Ok(rows)
     }
 
-    fn read(&self, space: Space, row: &[u8]) -> Result<Option<Bytes>, ReadError> {
+    fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
         let value = self.with(|engine| engine.read(space, row))?;
         self.check(value == self.model.get(space, row)?, space, row);
         Ok(value)
@@ -351,11 +355,11 @@ impl Store for CheckedStore {
 
     fn read_page(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
-    ) -> Result<Page, StoreError> {
+    ) -> Result<StorePage, StoreError> {
         let page = self.with(|engine| engine.read_page(space, prefix, after, limit))?;
         if page.damage.is_empty() {
             self.check(page.rows == self.model.scan(space, prefix, after, limit)?, space, prefix);
@@ -363,7 +367,7 @@ impl Store for CheckedStore {
         Ok(page)
     }
 
-    fn damage(&self) -> Vec<Damage> {
+    fn damage(&self) -> Vec<StoreDamage> {
         self.engine.read().as_ref().map(Store::damage).unwrap_or_default()
     }
 
@@ -378,11 +382,11 @@ impl Store for CheckedStore {
         self.adopt_engine_rows(|space, row| resolved.iter().any(|one| one.covers(space, row)))
     }
 
-    fn verify(&self, budget_bytes: u64) -> Result<Verified, StoreError> {
+    fn verify(&self, budget_bytes: u64) -> Result<VerifyProgress, StoreError> {
         self.with(|engine| engine.verify(budget_bytes))
     }
 
-    fn apply(&self, writes: &[Write]) -> Result<(), StoreError> {
+    fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
         self.with(|engine| engine.apply(writes))?;
         self.model.apply(writes)
     }
@@ -397,7 +401,7 @@ impl Store for CheckedStore {
         self.engine.read().as_ref().and_then(Store::lost)
     }
 
-    fn rows(&self, space: Space) -> u64 {
+    fn rows(&self, space: Keyspace) -> u64 {
         self.engine.read().as_ref().map_or(0, |engine| engine.rows(space))
     }
 
@@ -405,15 +409,15 @@ impl Store for CheckedStore {
         0
     }
 
-    fn room(&self) -> Option<Room> {
-        self.model.room()
+    fn capacity(&self) -> Option<DiskCapacity> {
+        self.model.capacity()
     }
 
     fn reclaim(&self) {
         self.engine.read().iter().for_each(Store::reclaim);
     }
 
-    fn snapshot(&self) -> Arc<dyn Snapshot> {
+    fn snapshot(&self) -> Arc<dyn StoreSnapshot> {
         self.engine.read().as_ref().map_or_else(|| self.model.snapshot(), Store::snapshot)
     }
 }

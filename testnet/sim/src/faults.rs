@@ -1,32 +1,32 @@
-//! What can go wrong in a run, one word each.
+//! The types of fault and their names.
 //!
-//! [`Kind`] is a fault by its name; [`crate::nemesis`] makes them happen and takes them back.
+//! [`SimFaultKind`] names a fault; [`crate::nemesis`] injects and heals it.
 
 use std::{fmt, str::FromStr};
 
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $name:ident = $word:literal;)*) => {
+    ($($(#[$doc:meta])* $name:ident = $label:literal;)*) => {
         /// A kind of fault.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum Kind { $($(#[$doc])* $name,)* }
+        pub enum SimFaultKind { $($(#[$doc])* $name,)* }
 
-        impl Kind {
-            /// All of them.
-            pub const ALL: &[Kind] = &[$(Kind::$name,)*];
+        impl SimFaultKind {
+            /// All fault kinds.
+            pub const ALL: &[SimFaultKind] = &[$(SimFaultKind::$name,)*];
 
-            /// The word for people.
-            pub fn word(self) -> &'static str {
-                match self { $(Kind::$name => $word,)* }
+            /// Returns the name used on the command line and in traces.
+            pub fn as_str(self) -> &'static str {
+                match self { $(SimFaultKind::$name => $label,)* }
             }
         }
 
-        impl FromStr for Kind {
+        impl FromStr for SimFaultKind {
             type Err = String;
 
-            fn from_str(word: &str) -> Result<Self, String> {
-                match word {
-                    $($word => Ok(Kind::$name),)*
-                    _ => Err(format!("no fault is called {word:?}; there are {}", Kind::words())),
+            fn from_str(text: &str) -> Result<Self, String> {
+                match text {
+                    $($label => Ok(SimFaultKind::$name),)*
+                    _ => Err(format!("unknown fault {text:?}; expected one of: {}", SimFaultKind::all_names())),
                 }
             }
         }
@@ -34,48 +34,48 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// Messages on some links take long.
+    /// Messages on some links are delayed.
     Delay = "delay";
-    /// Messages on some links take differently long, and so overtake each other.
+    /// Messages on some links have varying delays and are reordered.
     Reordering = "reordering";
-    /// Messages on some links vanish.
+    /// Messages on some links are dropped.
     Loss = "loss";
     /// Requests between nodes arrive twice.
     Duplication = "duplication";
-    /// Two halves of the cluster do not hear each other.
+    /// The network is partitioned into two halves.
     Halves = "halves";
-    /// One node is alone.
+    /// One node is partitioned from all others.
     Isolated = "isolated";
-    /// One node hears another, and is not heard.
+    /// One link is cut in one direction only.
     OneWay = "one-way";
-    /// Two halves do not hear each other, and one node hears both.
+    /// The network is partitioned into two halves, and one node can reach both.
     Bridge = "bridge";
-    /// Every node hears a majority, and no two the same one.
+    /// Every node can reach a majority, but no two nodes reach the same one.
     Majorities = "majorities";
-    /// A cut that comes and goes.
+    /// A network partition repeatedly forms and heals.
     Flapping = "flapping";
-    /// A node stands still for 1 to 120 s.
+    /// A node is paused for 1 to 120 s.
     Pause = "pause";
-    /// A node loses power, and starts again.
+    /// A node loses power and restarts.
     Crash = "crash";
     /// All nodes lose power at once.
     Blackout = "blackout";
-    /// A node is stopped in order, and starts again.
+    /// A node shuts down cleanly and restarts.
     Stop = "stop";
     /// A disk is replaced by an empty one.
     Wipe = "wipe";
-    /// A disk loses batches that it had synced, from the end.
+    /// A disk loses its most recently synced batches.
     LostTail = "lost-tail";
     /// A disk is replaced by an older copy of itself.
     OldCopy = "old-copy";
-    /// A disk is put back to an older copy, with all that lies beside it, so that nothing looks wrong; then its node starts,
-    /// often cut off from others.
+    /// A disk and its durable mark are restored from an older copy, so the rollback is not
+    /// detectable locally. The node then starts, often partitioned from other nodes.
     Restored = "restored";
-    /// All disks are put back likewise, to copies of one moment or of several.
+    /// All disks are restored in the same way, from copies taken at the same or at different times.
     Rollback = "rollback";
-    /// A copy of a disk is started elsewhere, while its node serves.
+    /// A duplicate of a node is started from a copy of its disk while the original is serving.
     Twin = "twin";
-    /// A record is damaged where it lies.
+    /// A stored record is corrupted.
     Damage = "damage";
     /// A file of the storage engine gets a flipped bit or bad sectors, or is truncated or removed.
     Corruption = "corruption";
@@ -83,30 +83,31 @@ kinds! {
     Backup = "backup";
     /// A wall clock jumps by an hour, or drifts.
     Clock = "clock";
-    /// A disk takes long to sync.
+    /// A disk has a high fsync latency.
     SlowDisk = "slow-disk";
-    /// A disk has no room.
+    /// A disk is full.
     FullDisk = "full-disk";
     /// The next write or sync of a disk fails.
     BrokenDisk = "broken-disk";
-    /// The operator changes the ring, its log loses leaders, majorities and answers, and whoever takes part in a move is
-    /// in trouble.
+    /// The operator changes the ring. The membership log loses leaders, quorum and responses, and
+    /// nodes involved in a partition move are targeted by faults.
     Ring = "ring";
 }
 
-impl Kind {
-    /// What copies and backups can do. Drawn from a source of its own, see `run`.
-    pub const OF_COPIES: [Kind; 3] = [Kind::Restored, Kind::Rollback, Kind::Twin];
+impl SimFaultKind {
+    /// Faults based on disk copies. They use a separate random number stream; see `run`.
+    pub const DISK_COPY_FAULTS: [SimFaultKind; 3] =
+        [SimFaultKind::Restored, SimFaultKind::Rollback, SimFaultKind::Twin];
 
-    /// All words.
-    pub fn words() -> String {
-        let words: Vec<&str> = Kind::ALL.iter().map(|kind| kind.word()).collect();
-        words.join(", ")
+    /// Returns all fault names, separated by commas.
+    pub fn all_names() -> String {
+        let names: Vec<&str> = SimFaultKind::ALL.iter().map(|kind| kind.as_str()).collect();
+        names.join(", ")
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for SimFaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }

@@ -1,364 +1,412 @@
-//! The clients of a run that use values of the other kinds: counters, sets, flags, maxima, lww values, and maps of all these.
+//! Clients for counters, sets, flags, maxima, LWW values and maps.
 //!
-//! They write with the context of what they saw last, with somebody else's, or with none; count as sessions of counters, and
-//! repeat elsewhere, under the same number, what nobody answered. Every second one works in a session: with one answer and
-//! one acknowledgement, hopping from node to node, and sending along what it has seen. What they ask and hear goes into the
-//! history place by place, with the exact contexts that tokens hold.
+//! A client writes with the context it read last, with another client's context, or with none.
+//! Counters are incremented with counter sessions, and an increment with an unknown outcome is
+//! retried on another node under the same sequence number. Every second client uses session
+//! guarantees: mostly R=1 and W=1, changing coordinators and sending its session token. Requests
+//! and responses are recorded in the history per field, with the exact contexts from the tokens.
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
-use atoll_antientropy::{Floor, Increment, Kind, Operation, Reading};
+use atoll_antientropy::{GcWatermark, Increment, Kind, Operation, ReadValue};
 use atoll_check::{
-    Effect as Left, Event, Levels, Op,
-    generator::{self, Changes, Counted},
-    history::kinds::{Answered, Asked, Keeps, Told},
-    told::{known, shown, touches},
+    FailureEffect as CheckEffect, HistoryEvent, Levels, Op,
+    convert::{to_fields, to_ranges, to_updates},
+    generator::{self, ChangeGenerator, SessionCounters},
+    history::kinds::{CrdtReplicaState, CrdtReply, CrdtRequest, CrdtResponse},
 };
-use atoll_ring::{Epoch, Level, NodeId, Quorum, QuorumRequest};
+use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
 use atoll_transport::rng::SeededRng;
 use atoll_wire::{
-    Effect, Envelope, ErrorCode, Failure, Get, Lane, Repair, Reply, Request, Role, Write,
+    Channel, Envelope, ErrorCode, Failure, GetRequest, ReadRepairMode, Reply, Request, Role,
+    WriteEffect, WriteRequest,
 };
 use bytes::Bytes;
 
 use crate::{
-    cluster::{COPIES, Lies},
+    cluster::{REPLICATION_FACTOR, RowContent},
     session::CLIENTS_FROM,
-    world::{World, bytes_of, value_in},
+    world::{SimWorld, decode_value, encode_value},
 };
 
-/// Clients of other kinds in a run.
+/// The number of these clients in a run.
 pub const CLIENTS: u32 = 4;
 
-/// The keys they use. Nothing but increments above 0 happens to the first counter, so that its readers can be held to
-/// more; and of the maps the second has nothing that cannot be cleared.
+/// The keys used. The first counter receives only positive increments, which allows stricter checks
+/// on its reads. The second map has only fields that can be cleared.
 const KEYS: [&str; 9] =
     ["counter/up", "counter/a", "set/a", "set/b", "flag/a", "max/a", "lww/a", "map/a", "map/b"];
 
-/// How long a client waits beyond the time it gave its request.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// Extra time that a client waits after its request's timeout.
+const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 
-/// Tokens of a key that are remembered for others.
+/// The number of context tokens per key that are retained for use by other clients.
 const TOKENS_MAX: usize = 20;
 
-/// The clients, the first of them with this number. From now on their keys belong to the run.
-pub fn clients(world: &mut World, chance: &mut SeededRng, first: u32) -> Vec<Client> {
-    world.kind_keys = KEYS.map(str::to_owned).to_vec();
-    let pause_ms = chance.of(&[150, 500, 1500]);
+/// Creates the clients, numbered after `first`, and registers their keys with the run.
+pub fn clients(world: &mut SimWorld, rng: &mut SeededRng, first: u32) -> Vec<TypedClient> {
+    world.typed_keys = KEYS.map(str::to_owned).to_vec();
+    let pause_ms = rng.choose(&[150, 500, 1500]);
     let clients = (0..CLIENTS).map(|index| {
         let in_session = index % 2 == 1;
         let number = first + 1 + index;
         if in_session {
-            world.recorder.event(Event::InSession { session: number });
+            world.recorder.event(HistoryEvent::InSession { session: number });
         }
-        Client::new(number, in_session, chance.split(), pause_ms)
+        TypedClient::new(number, in_session, rng.split(), pause_ms)
     });
     clients.collect()
 }
 
-/// One client.
-pub struct Client {
+/// A client for kinds other than registers.
+pub struct TypedClient {
     number: u32,
     in_session: bool,
-    chance: SeededRng,
+    rng: SeededRng,
     pause_ms: u64,
     epoch: Epoch,
     /// The newest token by key.
-    seen: BTreeMap<String, Bytes>,
-    counted: Counted,
+    latest_tokens: BTreeMap<String, Bytes>,
+    counted: SessionCounters,
 }
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Came {
+enum TypedOutcome {
     Done,
     NotApplied,
     Unknown,
 }
 
-/// What is asked of a key.
-struct Ask {
+/// The parameters of a request for one key.
+struct TypedRequest {
     key: String,
-    /// Nothing: it is a read.
+    /// The operation, or `None` for a read.
     change: Option<Operation>,
     context: Bytes,
     quorum: QuorumRequest,
-    repair: Repair,
+    repair: ReadRepairMode,
     timeout_ms: u32,
 }
 
-impl Client {
-    fn new(number: u32, in_session: bool, chance: SeededRng, pause_ms: u64) -> Self {
-        let (seen, counted) = (BTreeMap::new(), Counted::new());
-        Client { number, in_session, chance, pause_ms, epoch: Epoch(0), seen, counted }
+impl TypedClient {
+    fn new(number: u32, in_session: bool, rng: SeededRng, pause_ms: u64) -> Self {
+        let (latest_tokens, counted) = (BTreeMap::new(), SessionCounters::new());
+        TypedClient { number, in_session, rng, pause_ms, epoch: Epoch(0), latest_tokens, counted }
     }
 
-    /// Asks until the run is over.
-    pub async fn run(mut self, world: &RefCell<World>) {
+    /// Sends requests until the run ends.
+    pub async fn run(mut self, world: &RefCell<SimWorld>) {
         loop {
-            let pause = if self.chance.below(3) == 0 { 3 } else { self.pause_ms };
-            tokio::time::sleep(Duration::from_millis(self.chance.below(pause))).await;
+            let pause = if self.rng.below(3) == 0 { 3 } else { self.pause_ms };
+            tokio::time::sleep(Duration::from_millis(self.rng.below(pause))).await;
             if world.borrow().is_over {
                 return;
             }
-            let key = self.chance.of(&KEYS).to_owned();
-            if self.chance.happens(400) {
-                let ask = self.ask(&world.borrow(), key, None);
-                self.send(world, &ask).await;
+            let key = self.rng.choose(&KEYS).to_owned();
+            if self.rng.happens(400) {
+                let planned = self.build_request(&world.borrow(), key, None);
+                self.send(world, &planned).await;
             } else {
                 self.change(world, key).await;
             }
         }
     }
 
-    /// Changes a key, and repeats what nobody knows of: the same increment elsewhere.
-    async fn change(&mut self, world: &RefCell<World>, key: String) {
+    /// Updates a key. An increment with an unknown outcome may be retried on another node.
+    async fn change(&mut self, world: &RefCell<SimWorld>, key: String) {
         let before = self.counted.get(&key).copied().unwrap_or_default();
         let op = world.borrow_mut().next_op();
-        let change = self.draw(&key, op);
-        let counts = matches!(&change, Operation::Increment(Increment::Session { .. }));
-        let ask = self.ask(&world.borrow(), key.clone(), Some(change));
-        let mut came = self.send_as(world, &ask, op).await;
+        let change = self.random_operation(&key, op);
+        let is_session_increment =
+            matches!(&change, Operation::Increment(Increment::Session { .. }));
+        let planned = self.build_request(&world.borrow(), key.clone(), Some(change));
+        let mut outcome = self.send_with_id(world, &planned, op).await;
         for _ in 0..2 {
-            if counts && came == Came::Unknown && self.chance.happens(600) {
-                came = match self.send(world, &ask).await {
-                    Came::Done => Came::Done,
-                    Came::NotApplied | Came::Unknown => Came::Unknown, // the first one may be there
+            if is_session_increment && outcome == TypedOutcome::Unknown && self.rng.happens(600) {
+                outcome = match self.send(world, &planned).await {
+                    TypedOutcome::Done => TypedOutcome::Done,
+                    // the first attempt may have been applied
+                    TypedOutcome::NotApplied | TypedOutcome::Unknown => TypedOutcome::Unknown,
                 };
             }
         }
-        if counts && came == Came::NotApplied {
-            self.counted.entry(key).or_default().1 = before.1; // its number stays used
+        if is_session_increment && outcome == TypedOutcome::NotApplied {
+            self.counted.entry(key).or_default().1 = before.1; // the sequence number is not reused
         }
     }
 
-    fn ask(&mut self, world: &World, key: String, change: Option<Operation>) -> Ask {
-        let chance = &mut self.chance;
-        let told = world.tokens.get(&key).filter(|told| !told.is_empty());
-        let context = match (chance.below(10), told) {
-            (0..=5, _) => self.seen.get(&key).cloned(),
-            (6, Some(told)) => Some(chance.of(told)),
+    fn build_request(
+        &mut self,
+        world: &SimWorld,
+        key: String,
+        change: Option<Operation>,
+    ) -> TypedRequest {
+        let rng = &mut self.rng;
+        let tokens = world.tokens.get(&key).filter(|tokens| !tokens.is_empty());
+        let context = match (rng.below(10), tokens) {
+            (0..=5, _) => self.latest_tokens.get(&key).cloned(),
+            (6, Some(tokens)) => Some(rng.choose(tokens)),
             _ => None,
         };
-        let need = match self.in_session {
-            true => chance.of(&[1, 1, 1, 1, 1, 2]),
-            false => chance.of(&[1, 2, 2, 2, 3]),
+        let required = match self.in_session {
+            true => rng.choose(&[1, 1, 1, 1, 1, 2]),
+            false => rng.choose(&[1, 2, 2, 2, 3]),
         };
-        let sloppy = chance.below(2) > 0;
-        let level = |count: u8| Some(Level::Count(count));
+        let sloppy = rng.below(2) > 0;
+        let level = |count: u8| Some(ConsistencyLevel::Count(count));
         let quorum = match &change {
-            None => QuorumRequest { r: level(need), sloppy: Some(sloppy), ..Default::default() },
+            None => {
+                QuorumRequest { r: level(required), sloppy: Some(sloppy), ..Default::default() }
+            }
             Some(_) => QuorumRequest {
-                w: level(need),
-                dw: level(chance.of(&[need, need, 1])),
+                w: level(required),
+                dw: level(rng.choose(&[required, required, 1])),
                 sloppy: Some(sloppy),
                 ..Default::default()
             },
         };
-        Ask {
+        TypedRequest {
             key,
             context: change.as_ref().and(context).unwrap_or_default(),
             change,
             quorum,
-            repair: chance.of(&[Repair::Async, Repair::Async, Repair::None]),
-            timeout_ms: chance.of(&[150, 400, 1000, 2000]),
+            repair: rng.choose(&[
+                ReadRepairMode::Async,
+                ReadRepairMode::Async,
+                ReadRepairMode::None,
+            ]),
+            timeout_ms: rng.choose(&[150, 400, 1000, 2000]),
         }
     }
 
-    /// A change that suits the key.
-    fn draw(&mut self, key: &str, op: Op) -> Operation {
-        let kind = kind_of(key);
-        if kind == Kind::Map && self.chance.happens(30) {
+    /// Returns a random operation that is valid for the key's kind.
+    fn random_operation(&mut self, key: &str, op: Op) -> Operation {
+        let kind = key_kind(key);
+        if kind == Kind::Map && self.rng.happens(30) {
             return Operation::Clear;
         }
-        let mut changes = Changes { client: self, op, key, has_maximum: key == "map/a" };
+        let mut changes = ChangeGenerator { client: self, op, key, has_maximum: key == "map/a" };
         match key {
             "counter/up" => changes.increment(1),
-            _ => changes.of_kind(kind),
+            _ => changes.for_kind(kind),
         }
     }
 
-    async fn send(&mut self, world: &RefCell<World>, ask: &Ask) -> Came {
+    async fn send(&mut self, world: &RefCell<SimWorld>, planned: &TypedRequest) -> TypedOutcome {
         let op = world.borrow_mut().next_op();
-        self.send_as(world, ask, op).await
+        self.send_with_id(world, planned, op).await
     }
 
-    /// Asks any node, and enters both question and answer.
-    async fn send_as(&mut self, world: &RefCell<World>, ask: &Ask, op: Op) -> Came {
-        let quorum = Quorum::new(&ask.quorum, COPIES).expect("drawn within the rules");
-        let session = self.in_session.then(|| self.seen.get(&ask.key).cloned().unwrap_or_default());
+    /// Sends a request to a random node and records the request and the response.
+    async fn send_with_id(
+        &mut self,
+        world: &RefCell<SimWorld>,
+        planned: &TypedRequest,
+        op: Op,
+    ) -> TypedOutcome {
+        let quorum =
+            Quorum::new(&planned.quorum, REPLICATION_FACTOR).expect("generated quorum is valid");
+        let session = self
+            .in_session
+            .then(|| self.latest_tokens.get(&planned.key).cloned().unwrap_or_default());
         let call = {
             let world = &mut world.borrow_mut();
             let nodes = world.cluster.nodes();
-            let via = self.chance.of(&nodes);
-            let (bucket, key) = world.cluster.locate(&ask.key);
+            let via = self.rng.choose(&nodes);
+            let (bucket, key) = world.cluster.locate(&planned.key);
             let key = Bytes::copy_from_slice(key.as_bytes());
-            let kind = kind_of(&ask.key);
-            let touches = ask.change.as_ref().map(|change| touches(change, kind));
-            let context = world.cluster.context_in(&ask.key, &ask.context);
-            let asked = Asked {
+            let kind = key_kind(&planned.key);
+            let touches = planned.change.as_ref().map(|change| to_updates(change, kind));
+            let context = world.cluster.decode_context(&planned.key, &planned.context);
+            let invocation = CrdtRequest {
                 op,
                 at_us: world.recorder.now_us(),
                 session: self.number,
-                key: ask.key.clone(),
-                touches: touches.unwrap_or_default(),
-                context: context.as_ref().map(known),
-                with: levels(&quorum, ask),
+                key: planned.key.clone(),
+                updates: touches.unwrap_or_default(),
+                context: context.as_ref().map(to_ranges),
+                levels: levels(&quorum, planned),
             };
-            world.recorder.event(Event::Asked(asked));
-            let (epoch, left_ms, operation) = (self.epoch, ask.timeout_ms, op.into());
-            let envelope =
-                Envelope { epoch, left_ms, operation, bucket, trace: false, role: Role::Client };
-            let request = match &ask.change {
-                None => Request::Get(Get {
+            world.recorder.event(HistoryEvent::CrdtBegin(invocation));
+            let (epoch, left_ms, operation) = (self.epoch, planned.timeout_ms, op.into());
+            let envelope = Envelope {
+                epoch,
+                remaining_ms: left_ms,
+                operation,
+                bucket,
+                trace: false,
+                role: Role::Client,
+            };
+            let request = match &planned.change {
+                None => Request::Get(GetRequest {
                     key,
                     session,
-                    quorum: ask.quorum,
-                    repair: ask.repair,
+                    quorum: planned.quorum,
+                    repair: planned.repair,
                     newer_than: None,
                 }),
                 Some(change) => {
-                    let context = ask.context.clone();
-                    Request::Write(Write {
+                    let context = planned.context.clone();
+                    Request::Write(WriteRequest {
                         context,
                         session,
-                        ..Write::new(key, ask.quorum, change)
+                        ..WriteRequest::new(key, planned.quorum, change)
                     })
                 }
             };
             let port = world.cluster.network.port(NodeId(CLIENTS_FROM + self.number));
-            port.call(via, Lane::Request, envelope, request)
+            port.call(via, Channel::Request, envelope, request)
         };
-        let patience = Duration::from_millis(ask.timeout_ms.into()) + PATIENCE;
-        let answer = tokio::time::timeout(patience, call).await;
+        let timeout = Duration::from_millis(planned.timeout_ms.into()) + RESPONSE_GRACE;
+        let response = tokio::time::timeout(timeout, call).await;
         let world = &mut world.borrow_mut();
-        let (reply, came) = match answer {
+        let (reply, outcome) = match response {
             Ok(Ok((epoch, reply))) => {
                 self.epoch = self.epoch.max(epoch);
-                self.hear(world, ask, reply)
+                self.on_reply(world, planned, reply)
             }
             Ok(Err(error)) if error.not_sent() => {
                 let code = error.to_string();
-                (Told::Failed { effect: Left::NotApplied, code }, Came::NotApplied)
+                (
+                    CrdtReply::Failed { effect: CheckEffect::NotApplied, code },
+                    TypedOutcome::NotApplied,
+                )
             }
-            Ok(Err(_)) | Err(_) => (Told::Silence, Came::Unknown),
+            Ok(Err(_)) | Err(_) => (CrdtReply::NoResponse, TypedOutcome::Unknown),
         };
         let at_us = world.recorder.now_us();
-        world.recorder.event(Event::Answered(Answered { op, at_us, reply }));
-        came
+        world.recorder.event(HistoryEvent::CrdtEnd(CrdtResponse { op, at_us, reply }));
+        outcome
     }
 
-    fn hear(&mut self, world: &mut World, ask: &Ask, reply: Reply) -> (Told, Came) {
+    fn on_reply(
+        &mut self,
+        world: &mut SimWorld,
+        planned: &TypedRequest,
+        reply: Reply,
+    ) -> (CrdtReply, TypedOutcome) {
         match reply {
             Reply::Written(stored) => {
-                world.figures.kind_writes += 1;
+                world.stats.typed_writes += 1;
                 let token = match self.in_session {
                     true => stored.session,
                     false => stored.context,
                 };
-                self.remember(world, &ask.key, token);
-                (Told::Stored { dot: stored.dot }, Came::Done)
+                self.record_token(world, &planned.key, token);
+                (CrdtReply::Stored { dot: stored.dot }, TypedOutcome::Done)
             }
             Reply::Found(found) => {
-                world.figures.kind_reads += 1;
-                let reading = Reading::decode(&found.reading).expect("a node sends readings");
-                let context = world.cluster.context_in(&ask.key, &found.context);
+                world.stats.typed_reads += 1;
+                let reading = ReadValue::decode(&found.reading).expect("valid read value");
+                let context = world.cluster.decode_context(&planned.key, &found.context);
                 let context = context.unwrap_or_default();
-                self.remember(world, &ask.key, found.context);
-                let shown = shown(&reading, value_in);
-                (Told::Found { shown, context: known(&context) }, Came::Done)
+                self.record_token(world, &planned.key, found.context);
+                let values = to_fields(&reading, decode_value);
+                (
+                    CrdtReply::Found { fields: values, context: to_ranges(&context) },
+                    TypedOutcome::Done,
+                )
             }
-            Reply::Failed(failure) => self.failed(world, &failure),
-            other => panic!("{} was answered with {other:?}", ask.key),
+            Reply::Failed(failure) => self.on_failure(world, &failure),
+            other => panic!("unexpected reply for {}: {other:?}", planned.key),
         }
     }
 
-    fn failed(&self, world: &mut World, failure: &Failure) -> (Told, Came) {
-        let (effect, came) = match failure.effect {
-            Effect::NotApplied => (Left::NotApplied, Came::NotApplied),
-            Effect::Applied(count) => (Left::Applied(count), Came::Unknown),
-            Effect::Unknown => (Left::Unknown, Came::Unknown),
+    fn on_failure(&self, world: &mut SimWorld, failure: &Failure) -> (CrdtReply, TypedOutcome) {
+        let (effect, outcome) = match failure.effect {
+            WriteEffect::NotApplied => (CheckEffect::NotApplied, TypedOutcome::NotApplied),
+            WriteEffect::Applied(count) => (CheckEffect::Applied(count), TypedOutcome::Unknown),
+            WriteEffect::Unknown => (CheckEffect::Unknown, TypedOutcome::Unknown),
         };
-        world.figures.not_satisfied += u64::from(failure.code == ErrorCode::SessionNotSatisfied);
-        (Told::Failed { effect, code: failure.code.word().into() }, came)
+        world.stats.not_satisfied += u64::from(failure.code == ErrorCode::SessionNotSatisfied);
+        (CrdtReply::Failed { effect, code: failure.code.as_str().into() }, outcome)
     }
 
-    fn remember(&mut self, world: &mut World, key: &str, token: Bytes) {
+    fn record_token(&mut self, world: &mut SimWorld, key: &str, token: Bytes) {
         if token.is_empty() {
             return;
         }
-        let told = world.tokens.entry(key.to_owned()).or_default();
-        if told.len() == TOKENS_MAX {
-            told.remove(0);
+        let tokens = world.tokens.entry(key.to_owned()).or_default();
+        if tokens.len() == TOKENS_MAX {
+            tokens.remove(0);
         }
-        told.push(token.clone());
-        self.seen.insert(key.to_owned(), token);
+        tokens.push(token.clone());
+        self.latest_tokens.insert(key.to_owned(), token);
     }
 }
 
-impl generator::Client for Client {
-    const ELEMENTS_LAST: u64 = 60;
+impl generator::WorkloadClient for TypedClient {
+    const ELEMENT_LIFETIME: u64 = 60;
 
     fn below(&mut self, end: u64) -> u64 {
-        self.chance.below(end)
+        self.rng.below(end)
     }
 
     fn value(&mut self, op: Op) -> Bytes {
-        bytes_of(op, 0)
+        encode_value(op, 0)
     }
 
-    fn counted(&mut self) -> (u32, &mut Counted) {
+    fn session_counters(&mut self) -> (u32, &mut SessionCounters) {
         (self.number, &mut self.counted)
     }
 }
 
-/// Reads a key from all its owners, until somebody answers or a few have not.
-pub async fn read(world: &RefCell<World>, key: &str, number: u32) {
-    let level = |count| Some(Level::Count(count));
-    let mut client = Client::new(number, false, SeededRng::of_seed(number.into()), 1);
-    let quorum = QuorumRequest { r: level(COPIES), sloppy: Some(false), ..Default::default() };
-    let (key, repair) = (key.to_owned(), Repair::Async);
-    let ask = Ask { key, change: None, context: Bytes::new(), quorum, repair, timeout_ms: 2000 };
+/// Reads a key from all its owners, with up to three attempts.
+pub async fn read(world: &RefCell<SimWorld>, key: &str, number: u32) {
+    let level = |count| Some(ConsistencyLevel::Count(count));
+    let mut client = TypedClient::new(number, false, SeededRng::from_seed(number.into()), 1);
+    let quorum =
+        QuorumRequest { r: level(REPLICATION_FACTOR), sloppy: Some(false), ..Default::default() };
+    let (key, repair) = (key.to_owned(), ReadRepairMode::Async);
+    let planned =
+        TypedRequest { key, change: None, context: Bytes::new(), quorum, repair, timeout_ms: 2000 };
     for _ in 0..3 {
-        if client.send(world, &ask).await == Came::Done {
+        if client.send(world, &planned).await == TypedOutcome::Done {
             return;
         }
     }
 }
 
-/// Reads every key of these kinds.
-pub async fn read_all(world: &RefCell<World>, number: u32) {
-    let keys = world.borrow().kind_keys.clone();
+/// Reads every key of the kinds other than registers.
+pub async fn read_all(world: &RefCell<SimWorld>, number: u32) {
+    let keys = world.borrow().typed_keys.clone();
     for key in keys {
         read(world, &key, number).await;
     }
 }
 
-/// What a disk holds of a key.
-pub fn keeps(node: NodeId, key: String, owner: bool, lies: &Lies, floor: &Floor) -> Keeps {
-    let (readable, digest, shown, context) = match lies {
-        Lies::Damaged => (false, 0, Vec::new(), Vec::new()),
-        Lies::State(state) => {
+/// Describes a node's stored copy of a key for the history.
+pub fn replica_dump(
+    node: NodeId,
+    key: String,
+    owner: bool,
+    content: &RowContent,
+    watermark: &GcWatermark,
+) -> CrdtReplicaState {
+    let (readable, digest, values, context) = match content {
+        RowContent::Damaged => (false, 0, Vec::new(), Vec::new()),
+        RowContent::State(state) => {
             let hash = blake3::hash(&state.encode());
             let digest = *hash.as_bytes().first_chunk().expect("32 bytes");
-            let context = atoll_check::told::known_under(state.context(), floor);
-            (true, u64::from_le_bytes(digest), shown(&state.read(0), value_in), context)
+            let context = atoll_check::convert::context_with_watermark(state.context(), watermark);
+            (true, u64::from_le_bytes(digest), to_fields(&state.read(0), decode_value), context)
         }
     };
-    Keeps { node: node.0, key, owner, readable, digest, shown, context }
+    CrdtReplicaState { node: node.0, key, owner, readable, digest, fields: values, context }
 }
 
-/// The kind that a key's name begins with; without one it is a register.
-pub fn kind_of(key: &str) -> Kind {
-    let Some((word, _)) = key.split_once('/') else { return Kind::Register };
-    word.parse().expect("a kind")
+/// Returns the kind named by the key's prefix. A key without a prefix is a register.
+pub fn key_kind(key: &str) -> Kind {
+    let Some((kind_name, _)) = key.split_once('/') else { return Kind::Register };
+    kind_name.parse().expect("a kind")
 }
 
-fn levels(quorum: &Quorum, ask: &Ask) -> Levels {
-    let (need, durable) = match ask.change {
+fn levels(quorum: &Quorum, planned: &TypedRequest) -> Levels {
+    let (required, durable) = match planned.change {
         None => (quorum.r(), 0),
         Some(_) => (quorum.w(), quorum.dw()),
     };
-    let owners = if quorum.sloppy() { 0 } else { need };
-    Levels { n: quorum.n(), need, owners, durable, blocking: false }
+    let owners = if quorum.sloppy() { 0 } else { required };
+    Levels { n: quorum.n(), need: required, owners, durable, blocking: false }
 }

@@ -1,382 +1,399 @@
-//! Riak's model of one key, for our rules: three owners and three fallbacks; put, forget, replicate, hand off.
+//! Riak's single-key model, applied to Atoll's causality rules: three owners and three fallbacks
+//! that put, forget, replicate and hand off.
 //!
-//! Riak lost acknowledged writes for years in one family of ways (issue kv679): a node forgets a key, begins its clock for
-//! it anew, and whoever remembers the old events takes the new ones for old. Its model (riak_kv, `eqc/kv679_eqc.erl`) puts
-//! through any of six nodes, lets nodes forget, replicates and hands off, and asks that no value is lost which no later
-//! write replaced. This is that model over the code that decides here: [`Standing`], [`DotNote`], [`Lease`] and [`State`].
-//! Nodes also crash, lose their disks, and change roles, as they will when partitions move.
+//! For years Riak lost acknowledged writes to one class of bug (issue kv679): a node forgets a key
+//! and restarts its clock for that key, and replicas that remember the old events treat the new
+//! ones as obsolete. Riak's model (riak_kv, `eqc/kv679_eqc.erl`) puts through any of six nodes,
+//! lets nodes forget, replicates and hands off, and checks that no value is lost unless a later
+//! write replaced it. This module runs that model against
+//! [`ActorState`](atoll_antientropy::ActorState), [`DotNote`], `CounterReservation` and
+//! [`CrdtState`]. Nodes also crash, lose their disks and change roles, as they do when partitions
+//! move.
 //!
-//! Beside every copy the model keeps the plain set of writes that went into it. What is alive in all copies together must be
-//! exactly what those sets say, after every step.
+//! The model tracks the exact set of writes merged into each copy. After every step, the live
+//! values in the join of all copies must match those sets.
 //!
-//! As with the atlas, nothing is forgotten that no other copy holds.
+//! As in [`crate::durable_copies`], a node never forgets the last copy of a write.
 
 use std::collections::BTreeSet;
 
-use atoll_antientropy::{Actor, Context, Dot, DotNote, Event, Kind, Lease, Standing, State};
+use atoll_antientropy::{
+    Actor, ActorState, CausalContext, CounterReservation, CrdtState, Dot, DotEvent, DotNote, Kind,
+};
 use atoll_node::mutation::{self, Mutation};
 use atoll_transport::rng::SeededRng;
 use bytes::Bytes;
 
-/// How many sequences are run.
+/// The number of sequences to run.
 pub const SEQUENCES: u64 = 20_000;
 
 const OWNERS: usize = 3;
 const NODES: usize = 6;
 const CLIENTS: usize = 3;
 
-/// Counters taken at once: few, so that leases end.
-const BLOCK: u64 = 4;
+/// Counters per reservation. Small, so that reservations run out.
+const RESERVATION_SIZE: u64 = 4;
 
-/// Writes by their numbers, one bit each; a sequence has at most so many.
-type Writes = u64;
+/// A set of writes as a bit mask. A sequence has at most `WRITES_MAX` writes.
+type WriteMask = u64;
 const WRITES_MAX: usize = 63;
 
-/// What came of all sequences.
+/// The result of all sequences.
 #[derive(Debug, Default)]
-pub struct Found {
-    /// How many.
+pub struct Kv679Report {
+    /// Number of sequences run.
     pub sequences: u64,
-    /// Their steps.
+    /// Total number of steps.
     pub steps: u64,
-    /// Sequences in which something was wrong, and what.
-    pub broken: Vec<(u64, String)>,
+    /// The seed and the violation of each failed sequence.
+    pub violations: Vec<(u64, String)>,
 }
 
 /// Runs sequences 1 to `count`.
-pub fn run_all(count: u64, mutation: Option<Mutation>) -> Found {
+pub fn run_all(count: u64, mutation: Option<Mutation>) -> Kv679Report {
     mutation::set(mutation);
-    let mut found = Found { sequences: count, ..Found::default() };
+    let mut result = Kv679Report { sequences: count, ..Kv679Report::default() };
     for seed in 1..=count {
-        if let Err(why) = sequence(seed, &mut found.steps) {
-            found.broken.push((seed, why));
+        if let Err(reason) = sequence(seed, &mut result.steps) {
+            result.violations.push((seed, reason));
         }
     }
     mutation::set(None);
-    found
+    result
 }
 
 fn sequence(seed: u64, steps: &mut u64) -> Result<(), String> {
-    let mut chance = SeededRng::of_seed(SeededRng::of_seed(seed).draw());
-    let mut model = Model::new();
-    for _ in 0..chance.between(10, 45) {
+    let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed).next_u64());
+    let mut model = KeyModel::new();
+    for _ in 0..rng.between(10, 45) {
         *steps += 1;
-        model.step(&mut chance)?;
+        model.step(&mut rng)?;
         model.check()?;
     }
     Ok(())
 }
 
-/// A state, and the writes that truly went into it.
+/// A state and the exact set of writes merged into it.
 #[derive(Clone)]
-struct Piece {
-    state: State,
-    truth: Writes,
+struct ModelCopy {
+    state: CrdtState,
+    true_writes: WriteMask,
 }
 
-impl Default for Piece {
+impl Default for ModelCopy {
     fn default() -> Self {
-        Piece { state: State::unknown(Kind::Register), truth: Writes::default() }
+        ModelCopy { state: CrdtState::unknown(Kind::Register), true_writes: WriteMask::default() }
     }
 }
 
-/// A row on a disk: a copy of the key, and the note of the coordinator beside it.
+/// A stored row: a copy of the key and the coordinator's dot note.
 #[derive(Clone, Default)]
-struct Row {
-    piece: Piece,
+struct Kv679Row {
+    tracked: ModelCopy,
     note: Option<DotNote>,
 }
 
-/// What a client may hand back.
+/// A causal context that a client may send with a write.
 #[derive(Clone, Default)]
-struct Seen {
-    context: Context,
-    truth: Writes,
+struct Kv679Context {
+    context: CausalContext,
+    true_writes: WriteMask,
 }
 
-/// One write, as it was.
-struct Entry {
+/// A write and the writes that it supersedes.
+struct ModelWrite {
     dot: Dot,
-    seen: Writes,
+    observed: WriteMask,
     is_put: bool,
 }
 
-/// A node keeps its record as an owner and its hint as a fallback apart.
+/// A node stores its record as an owner separately from its hint as a fallback.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
+enum ModelRole {
     Owner = 0,
     Fallback = 1,
 }
 
-struct Node {
+struct ModelNode {
     actor: Actor,
     unclean_starts: u64,
     role_changes: u64,
-    role: Role,
-    lease: Lease,
-    /// On stable storage before any counter below it is given.
-    lease_end: u64,
-    rows: [Row; 2],
-    /// What a crash leaves.
-    synced: [Row; 2],
+    role: ModelRole,
+    reservation: CounterReservation,
+    /// The end of the reservation, persisted before any counter below it is issued.
+    reservation_end: u64,
+    rows: [Kv679Row; 2],
+    /// The rows that survive a crash.
+    synced: [Kv679Row; 2],
 }
 
-struct Model {
-    nodes: Vec<Node>,
-    clients: Vec<Vec<Seen>>,
-    /// Deltas on their way, as often as they like to arrive.
-    flying: Vec<Piece>,
-    writes: Vec<Entry>,
-    given: BTreeSet<(u32, u32, u64)>,
+struct KeyModel {
+    nodes: Vec<ModelNode>,
+    clients: Vec<Vec<Kv679Context>>,
+    /// Deltas in flight. Each may be delivered any number of times.
+    in_flight: Vec<ModelCopy>,
+    writes: Vec<ModelWrite>,
+    issued_dots: BTreeSet<(u32, u32, u64)>,
 }
 
-impl Model {
+impl KeyModel {
     fn new() -> Self {
-        let role = |node| if node < OWNERS { Role::Owner } else { Role::Fallback };
-        Model {
-            nodes: (0..NODES).map(|node| Node::new(node as u32 + 1, role(node))).collect(),
-            clients: vec![vec![Seen::default()]; CLIENTS],
-            flying: Vec::new(),
+        let role = |node| if node < OWNERS { ModelRole::Owner } else { ModelRole::Fallback };
+        KeyModel {
+            nodes: (0..NODES).map(|node| ModelNode::new(node as u32 + 1, role(node))).collect(),
+            clients: vec![vec![Kv679Context::default()]; CLIENTS],
+            in_flight: Vec::new(),
             writes: Vec::new(),
-            given: BTreeSet::new(),
+            issued_dots: BTreeSet::new(),
         }
     }
 
-    fn step(&mut self, chance: &mut SeededRng) -> Result<(), String> {
-        let at = chance.below(NODES as u64) as usize;
-        match chance.below(100) {
-            0..34 => self.write(at, chance)?,
-            34..46 => self.get(chance),
-            46..60 => self.replicate(at, chance),
-            60..72 => self.hand_off(at, chance),
-            72..80 => self.forget(at, chance),
-            80..86 => self.nodes[at].synced = self.nodes[at].rows.clone(),
-            86..92 => self.nodes[at].crash(),
-            92..94 => self.wipe(at),
-            _ => self.swap_roles(chance),
+    fn step(&mut self, rng: &mut SeededRng) -> Result<(), String> {
+        let node_index = rng.below(NODES as u64) as usize;
+        match rng.below(100) {
+            0..34 => self.write(node_index, rng)?,
+            34..46 => self.get(rng),
+            46..60 => self.replicate(node_index, rng),
+            60..72 => self.hand_off(node_index, rng),
+            72..80 => self.forget(node_index, rng),
+            80..86 => self.nodes[node_index].synced = self.nodes[node_index].rows.clone(),
+            86..92 => self.nodes[node_index].crash(),
+            92..94 => self.wipe(node_index),
+            _ => self.swap_roles(rng),
         }
         Ok(())
     }
 
-    fn write(&mut self, at: usize, chance: &mut SeededRng) -> Result<(), String> {
+    fn write(&mut self, node_index: usize, rng: &mut SeededRng) -> Result<(), String> {
         if self.writes.len() == WRITES_MAX {
             return Ok(());
         }
-        let client = chance.below(CLIENTS as u64) as usize;
-        let told = &self.clients[client];
-        let seen = match chance.below(4) {
-            0 => Seen::default(),
-            1 => chance.of(told),
-            _ => told[told.len() - 1].clone(),
+        let client = rng.below(CLIENTS as u64) as usize;
+        let contexts = &self.clients[client];
+        let observed = match rng.below(4) {
+            0 => Kv679Context::default(),
+            1 => rng.choose(contexts),
+            _ => contexts[contexts.len() - 1].clone(),
         };
         let number = self.writes.len();
-        let is_put = chance.below(5) > 0;
-        let node = &mut self.nodes[at];
+        let is_put = rng.below(5) > 0;
+        let node = &mut self.nodes[node_index];
         let counter = node.counter();
         let (event, note) = node.event(counter);
         let dot = event.dot();
-        if !self.given.insert((dot.actor.node, dot.actor.incarnation, dot.counter)) {
-            return Err(format!("{dot} was given twice"));
+        if !self.issued_dots.insert((dot.actor.node, dot.actor.incarnation, dot.counter)) {
+            return Err(format!("dot {dot} was issued twice"));
         }
         let state = if is_put {
-            State::put(&seen.context, event, Bytes::copy_from_slice(&[number as u8]))
+            CrdtState::put(&observed.context, event, Bytes::copy_from_slice(&[number as u8]))
         } else {
-            State::delete(&seen.context, event)
+            CrdtState::delete(&observed.context, event)
         };
-        let truth = seen.truth | 1 << number;
+        let true_writes = observed.true_writes | 1 << number;
         let context = state.context().clone();
-        let delta = Piece { state, truth };
+        let delta = ModelCopy { state, true_writes };
         let row = &mut node.rows[node.role as usize];
-        row.piece.join(&delta);
+        row.tracked.join(&delta);
         row.note = Some(note);
-        if chance.below(4) > 0 {
+        if rng.below(4) > 0 {
             node.synced[node.role as usize] = row.clone();
         }
-        self.flying.push(delta);
-        self.writes.push(Entry { dot, seen: seen.truth, is_put });
-        self.clients[client].push(Seen { context, truth });
+        self.in_flight.push(delta);
+        self.writes.push(ModelWrite { dot, observed: observed.true_writes, is_put });
+        self.clients[client].push(Kv679Context { context, true_writes });
         Ok(())
     }
 
     /// A client reads the copies of one or two nodes.
-    fn get(&mut self, chance: &mut SeededRng) {
-        let mut found = Piece::default();
-        for _ in 0..chance.between(1, 2) {
-            let node = &self.nodes[chance.below(NODES as u64) as usize];
-            found.join(&node.rows[node.role as usize].piece);
+    fn get(&mut self, rng: &mut SeededRng) {
+        let mut result = ModelCopy::default();
+        for _ in 0..rng.between(1, 2) {
+            let node = &self.nodes[rng.below(NODES as u64) as usize];
+            result.join(&node.rows[node.role as usize].tracked);
         }
-        let client = chance.below(CLIENTS as u64) as usize;
-        let seen = Seen { context: found.state.context().clone(), truth: found.truth };
-        self.clients[client].push(seen);
+        let client = rng.below(CLIENTS as u64) as usize;
+        let observed = Kv679Context {
+            context: result.state.context().clone(),
+            true_writes: result.true_writes,
+        };
+        self.clients[client].push(observed);
     }
 
-    /// A delta arrives, perhaps again, or a whole copy does.
-    fn replicate(&mut self, at: usize, chance: &mut SeededRng) {
-        let piece = match chance.below(3) {
+    /// Delivers a delta, possibly a duplicate, or a full copy.
+    fn replicate(&mut self, node_index: usize, rng: &mut SeededRng) {
+        let tracked = match rng.below(3) {
             0 => {
-                let node = &self.nodes[chance.below(NODES as u64) as usize];
-                node.rows[node.role as usize].piece.clone()
+                let node = &self.nodes[rng.below(NODES as u64) as usize];
+                node.rows[node.role as usize].tracked.clone()
             }
-            _ if self.flying.is_empty() => return,
-            _ => chance.of(&self.flying),
+            _ if self.in_flight.is_empty() => return,
+            _ => rng.choose(&self.in_flight),
         };
-        self.nodes[at].keep(&piece);
+        self.nodes[node_index].store(&tracked);
     }
 
     /// A fallback gives its hint to an owner, and removes it when the owner has it fsynced.
-    fn hand_off(&mut self, at: usize, chance: &mut SeededRng) {
-        let hint = self.nodes[at].rows[Role::Fallback as usize].piece.clone();
+    fn hand_off(&mut self, node_index: usize, rng: &mut SeededRng) {
+        let hint = self.nodes[node_index].rows[ModelRole::Fallback as usize].tracked.clone();
         let owners: Vec<usize> =
-            (0..NODES).filter(|node| self.nodes[*node].role == Role::Owner).collect();
-        let owner = &mut self.nodes[chance.of(&owners)];
-        owner.keep(&hint);
+            (0..NODES).filter(|node| self.nodes[*node].role == ModelRole::Owner).collect();
+        let owner = &mut self.nodes[rng.choose(&owners)];
+        owner.store(&hint);
         owner.synced = owner.rows.clone();
-        let node = &mut self.nodes[at];
-        node.rows[Role::Fallback as usize] = Row::default();
-        if chance.below(2) == 0 {
-            node.synced[Role::Fallback as usize] = Row::default();
+        let node = &mut self.nodes[node_index];
+        node.rows[ModelRole::Fallback as usize] = Kv679Row::default();
+        if rng.below(2) == 0 {
+            node.synced[ModelRole::Fallback as usize] = Kv679Row::default();
         }
     }
 
-    /// A record and the note beside it are gone, and the node does not know what it was.
-    fn forget(&mut self, at: usize, chance: &mut SeededRng) {
-        let role = chance.of(&[Role::Owner, Role::Fallback]) as usize;
-        if self.others_hold(self.nodes[at].synced[role].piece.truth, |node, row| {
-            node == at && row == role
-        }) {
-            self.nodes[at].rows[role] = Row::default();
-            self.nodes[at].synced[role] = Row::default();
+    /// Drops a record and its dot note without the node noticing.
+    fn forget(&mut self, node_index: usize, rng: &mut SeededRng) {
+        let role = rng.choose(&[ModelRole::Owner, ModelRole::Fallback]) as usize;
+        if self.has_other_copies(
+            self.nodes[node_index].synced[role].tracked.true_writes,
+            |node, row| node == node_index && row == role,
+        ) {
+            self.nodes[node_index].rows[role] = Kv679Row::default();
+            self.nodes[node_index].synced[role] = Kv679Row::default();
         }
     }
 
-    /// The whole disk is gone: the node goes on under a new incarnation.
-    fn wipe(&mut self, at: usize) {
-        let held = self.nodes[at].synced.iter().fold(0, |all, row| all | row.piece.truth);
-        if self.others_hold(held, |node, _| node == at) {
-            let Node { actor, role, .. } = self.nodes[at];
-            let mut wiped = Node::new(actor.node, role);
+    /// Wipes a disk. The node continues under a new incarnation.
+    fn wipe(&mut self, node_index: usize) {
+        let stored =
+            self.nodes[node_index].synced.iter().fold(0, |all, row| all | row.tracked.true_writes);
+        if self.has_other_copies(stored, |node, _| node == node_index) {
+            let ModelNode { actor, role, .. } = self.nodes[node_index];
+            let mut wiped = ModelNode::new(actor.node, role);
             wiped.actor.incarnation = actor.incarnation + 1;
-            self.nodes[at] = wiped;
+            self.nodes[node_index] = wiped;
         }
     }
 
-    /// A partition moves from an owner to a fallback, and the fallback's part the other way. Records may stay for a while.
-    fn swap_roles(&mut self, chance: &mut SeededRng) {
+    /// Swaps the roles of an owner and a fallback, as in a partition move. Old records may remain.
+    fn swap_roles(&mut self, rng: &mut SeededRng) {
         let owners: Vec<usize> =
-            (0..NODES).filter(|node| self.nodes[*node].role == Role::Owner).collect();
+            (0..NODES).filter(|node| self.nodes[*node].role == ModelRole::Owner).collect();
         let others: Vec<usize> =
-            (0..NODES).filter(|node| self.nodes[*node].role == Role::Fallback).collect();
-        let (leaving, joining) = (chance.of(&owners), chance.of(&others));
-        let record = self.nodes[leaving].rows[Role::Owner as usize].piece.clone();
-        self.nodes[joining].keep_as(Role::Owner, &record);
+            (0..NODES).filter(|node| self.nodes[*node].role == ModelRole::Fallback).collect();
+        let (leaving, joining) = (rng.choose(&owners), rng.choose(&others));
+        let record = self.nodes[leaving].rows[ModelRole::Owner as usize].tracked.clone();
+        self.nodes[joining].store_as(ModelRole::Owner, &record);
         self.nodes[joining].synced = self.nodes[joining].rows.clone();
-        self.nodes[leaving].change_role(Role::Fallback);
-        self.nodes[joining].change_role(Role::Owner);
+        self.nodes[leaving].change_role(ModelRole::Fallback);
+        self.nodes[joining].change_role(ModelRole::Owner);
     }
 
-    /// Whether copies that a crash leaves hold all these writes, but for those that are said.
-    fn others_hold(&self, writes: Writes, but_for: impl Fn(usize, usize) -> bool) -> bool {
-        let mut held: Writes = 0;
-        for (at, node) in self.nodes.iter().enumerate() {
+    /// Returns true if the synced copies, except the excluded ones, contain all of `writes`.
+    fn has_other_copies(
+        &self,
+        writes: WriteMask,
+        is_excluded: impl Fn(usize, usize) -> bool,
+    ) -> bool {
+        let mut stored: WriteMask = 0;
+        for (node_index, node) in self.nodes.iter().enumerate() {
             for (role, row) in node.synced.iter().enumerate() {
-                if !but_for(at, role) {
-                    held |= row.piece.truth;
+                if !is_excluded(node_index, role) {
+                    stored |= row.tracked.true_writes;
                 }
             }
         }
-        writes & !held == 0
+        writes & !stored == 0
     }
 
-    /// All copies together say what their writes say.
+    /// Checks that the join of all copies matches the tracked sets of writes.
     fn check(&self) -> Result<(), String> {
-        let mut all = Piece::default();
+        let mut all = ModelCopy::default();
         for row in self.nodes.iter().flat_map(|node| &node.rows) {
-            all.join(&row.piece);
+            all.join(&row.tracked);
         }
-        let alive: Writes =
+        let alive: WriteMask =
             all.state.values().fold(0, |alive, (_, value)| alive | 1 << u32::from(value[0]));
-        let known = |number: usize| all.truth & 1 << number != 0;
-        let gone: Writes = self
+        let is_stored = |number: usize| all.true_writes & 1 << number != 0;
+        let superseded: WriteMask = self
             .writes
             .iter()
             .enumerate()
-            .filter(|(number, _)| known(*number))
-            .fold(0, |gone, (_, write)| gone | write.seen);
-        for (number, write) in self.writes.iter().enumerate().filter(|(number, _)| known(*number)) {
+            .filter(|(number, _)| is_stored(*number))
+            .fold(0, |superseded, (_, write)| superseded | write.observed);
+        for (number, write) in
+            self.writes.iter().enumerate().filter(|(number, _)| is_stored(*number))
+        {
             let is_alive = alive & 1 << number != 0;
-            let is_gone = gone & 1 << number != 0;
+            let is_superseded = superseded & 1 << number != 0;
             if !all.state.context().contains(&write.dot) {
-                return Err(format!("write {number} is held, and nobody knows its event"));
+                return Err(format!("write {number} is stored, but its dot is in no context"));
             }
-            if write.is_put && !is_gone && !is_alive {
+            if write.is_put && !is_superseded && !is_alive {
                 return Err(format!("write {number} is lost"));
             }
-            if is_gone && is_alive {
-                return Err(format!("write {number} has come back"));
+            if is_superseded && is_alive {
+                return Err(format!("superseded write {number} was resurrected"));
             }
         }
         Ok(())
     }
 }
 
-impl Piece {
-    fn join(&mut self, other: &Piece) {
+impl ModelCopy {
+    fn join(&mut self, other: &ModelCopy) {
         self.state.join(other.state.clone());
-        self.truth |= other.truth;
+        self.true_writes |= other.true_writes;
     }
 }
 
-impl Node {
-    fn new(node: u32, role: Role) -> Self {
-        Node {
+impl ModelNode {
+    fn new(node: u32, role: ModelRole) -> Self {
+        ModelNode {
             actor: Actor::new(node, 0),
             unclean_starts: 0,
             role_changes: 0,
             role,
-            lease: Lease::resume(0),
-            lease_end: 0,
+            reservation: CounterReservation::resume(0),
+            reservation_end: 0,
             rows: Default::default(),
             synced: Default::default(),
         }
     }
 
     fn counter(&mut self) -> u64 {
-        if self.lease.remaining() == 0 {
-            self.lease_end = self.lease.next_end(BLOCK);
-            self.lease.extend_to(self.lease_end);
+        if self.reservation.remaining() == 0 {
+            self.reservation_end = self.reservation.next_end(RESERVATION_SIZE);
+            self.reservation.extend_to(self.reservation_end);
         }
-        self.lease.take().expect("the lease was extended")
+        self.reservation.take().expect("the reservation was extended")
     }
 
-    fn event(&self, counter: u64) -> (Event, DotNote) {
+    fn event(&self, counter: u64) -> (DotEvent, DotNote) {
         let role_changes = match mutation::is_on(Mutation::TrustOtherRole) {
             true => 0,
             false => self.role_changes,
         };
-        let standing =
-            Standing { actor: self.actor, unclean_starts: self.unclean_starts, role_changes };
-        standing.event(self.rows[self.role as usize].note.as_ref(), counter)
+        let actor_state =
+            ActorState { actor: self.actor, unclean_starts: self.unclean_starts, role_changes };
+        actor_state.event(self.rows[self.role as usize].note.as_ref(), counter)
     }
 
-    fn keep(&mut self, piece: &Piece) {
-        self.keep_as(self.role, piece);
+    fn store(&mut self, tracked: &ModelCopy) {
+        self.store_as(self.role, tracked);
     }
 
-    fn keep_as(&mut self, role: Role, piece: &Piece) {
-        self.rows[role as usize].piece.join(piece);
+    fn store_as(&mut self, role: ModelRole, tracked: &ModelCopy) {
+        self.rows[role as usize].tracked.join(tracked);
     }
 
     fn crash(&mut self) {
         self.rows = self.synced.clone();
         self.unclean_starts += 1;
-        self.lease = Lease::resume(self.lease_end);
+        self.reservation = CounterReservation::resume(self.reservation_end);
     }
 
-    fn change_role(&mut self, role: Role) {
+    fn change_role(&mut self, role: ModelRole) {
         self.role = role;
         self.role_changes += 1;
-        if mutation::is_on(Mutation::ForgetLease) {
-            (self.lease, self.lease_end) = (Lease::resume(0), 0);
+        if mutation::is_on(Mutation::ForgetReservation) {
+            (self.reservation, self.reservation_end) = (CounterReservation::resume(0), 0);
         }
     }
 }

@@ -1,18 +1,24 @@
-//! A whole cluster in one thread: the real node over a simulated network and disks with a crash model, on virtual time, with
-//! everything that can go wrong drawn from one seed.
+//! A deterministic simulator: real nodes run in one thread on virtual time, with a simulated
+//! network and simulated disks that model crashes. All faults derive from one seed.
 //!
-//! Begin with [`run`], the story of one seed. [`cluster`] holds the nodes and their machines, [`session`] the clients of registers
-//! and [`kinds`] those of all other values, in the [`buckets`] they make. [`faults`] has the names of what can go wrong and
-//! [`nemesis`] does it; [`operator`] changes the ring meanwhile. [`durable_copies`] forbids what would destroy the last copy of
-//! anything, so that every loss is a node's fault. [`many`] runs seeds side by side. [`recorder`] writes down what happened,
-//! and the judges of `atoll-check` read it ([`judge`]). [`mutations`] shows that they would notice, and [`kv679`] is a model of
-//! one key that needs no network.
+//! Start with [`run`], which executes one seed.
+//! - [`cluster`] holds the nodes and their machines.
+//! - [`session`] has the register clients and [`kinds`] the clients of other values, in the
+//!   [`buckets`] that they create.
+//! - [`faults`] names the fault kinds and [`nemesis`] injects them. [`operator`] changes the ring
+//!   during the run.
+//! - [`durable_copies`] prevents faults that would destroy the last copy of any data, so every loss
+//!   is a bug in the node.
+//! - [`recorder`] records the history, and [`checker`] verifies it with `atoll-check`.
+//!   [`mutations`] proves that the checks detect bugs.
+//! - [`many`] runs seeds in parallel. [`kv679`] is a model of one key that needs no network.
 //!
 //! A quarter of the runs use the real storage engine ([`engine_disk`]) and corrupt its files.
 //! [`bit_rot`] is a separate scenario that injects only single-bit errors, many per run.
 //!
-//! The same seed gives the same run, to the last message: one thread, a clock that stands still unless everybody waits, and
-//! one source of chance, split where two sides must not disturb each other.
+//! The same seed reproduces a run exactly: there is one thread, the clock advances only when all
+//! tasks are waiting, and all randomness comes from one RNG, which is split for independent
+//! components.
 
 #![deny(missing_docs)]
 
@@ -20,12 +26,11 @@ pub mod access;
 pub mod backup;
 pub mod bit_rot;
 pub mod buckets;
+pub mod checker;
 pub mod cluster;
 pub mod durable_copies;
 pub mod engine_disk;
 pub mod faults;
-pub mod figures;
-pub mod judge;
 pub mod kinds;
 pub mod kv679;
 pub mod locks;
@@ -36,6 +41,7 @@ pub mod operator;
 pub mod recorder;
 pub mod run;
 pub mod session;
+pub mod stats;
 pub mod strong;
 pub mod watch;
 pub mod world;

@@ -1,6 +1,7 @@
-//! `atoll-sim`: runs seeds, shows what they broke, and how to see it again.
+//! `atoll-sim`: runs seeds, reports violations and prints the commands to reproduce them.
 //!
-//! For whoever works on Atoll; it is not installed. What a run is stands in the library, here only arguments and output.
+//! This is a development tool and is not installed. The simulation is in the library; this file
+//! handles arguments and output.
 
 use std::{
     cell::Cell,
@@ -14,169 +15,176 @@ use std::{
 use atoll_node::mutation::Mutation;
 use atoll_sim::{
     bit_rot,
-    faults::Kind,
-    figures::Figures,
+    faults::SimFaultKind,
     kv679,
-    many::{Wish, for_each_seed, run_many, seeds_of_commit},
+    many::{RunControl, for_each_seed, run_many, seeds_from_commit},
     mutations::{self, CAUGHT},
-    run::{Settings, Verdict},
+    run::{SimResult, SimSettings},
+    stats::SimStats,
 };
 use clap::{Parser, ValueEnum};
 
-/// As in the program itself: a good part of a run is taking and giving back memory.
+/// The allocator that the server uses. A run spends much of its time allocating memory.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs whole clusters in one thread each, on virtual time, with faults that a seed decides
+/// Run deterministic cluster simulations with faults generated from a seed
 ///
-/// Clients write, read and delete while machines, disks, links and clocks fail; then everything heals and must become
-/// equal by itself. Judges read what every client asked and heard. Exits 0 only if no promise was broken.
+/// Each cluster runs in one thread on virtual time. Clients write, read and delete while machines,
+/// disks, links and clocks fail. Then all faults are healed and the replicas must converge.
+/// Checkers verify the history of all requests and responses. Exits with 0 only if no guarantee was
+/// violated.
 #[derive(Parser)]
 #[command(name = "atoll-sim", version, max_term_width = 100)]
 #[command(after_help = "\
 Examples:
-  atoll-sim                               the 100 fixed seeds and the model of one key
-  atoll-sim --seeds 1..500                five hundred, the last one included
+  atoll-sim                               run the 100 fixed seeds and the kv679 model
+  atoll-sim --seeds 1..500                run seeds 1 to 500, inclusive
   atoll-sim --seeds 1..50 --faults crash,pause,loss
   atoll-sim --from-commit $(git rev-parse HEAD) --count 100
-  atoll-sim --seeds 17 --trace 17.trace   one run, told step by step
-  atoll-sim --mutations                    are deliberate bugs noticed?
-  atoll-sim --scenario kv679              the model of one key alone
+  atoll-sim --seeds 17 --trace 17.trace   write the trace of one run
+  atoll-sim --mutations                    check that injected bugs are detected
+  atoll-sim --scenario kv679              run only the kv679 model
   atoll-sim --scenario bit-rot            10,000 single-bit errors in storage files
 
-Exit codes: 0 nothing was broken, 1 a promise was, 2 the arguments make no sense.")]
-struct Cli {
-    /// Seeds: one, or FROM..TO with both ends
-    #[arg(long, value_name = "SEEDS", value_parser = range, conflicts_with = "from_commit")]
-    seeds: Option<Seeds>,
+Exit codes: 0 no violations, 1 a guarantee was violated, 2 invalid arguments.")]
+struct SimArgs {
+    /// Seeds to run: a single seed or an inclusive range FROM..TO [default: 1..100]
+    #[arg(long, value_name = "SEEDS", value_parser = parse_seeds, conflicts_with = "from_commit")]
+    seeds: Option<SeedList>,
 
-    /// Draw the seeds from this text, such as the id of a commit
+    /// Derive the seeds from this text, e.g. a commit ID
     #[arg(long, value_name = "TEXT")]
     from_commit: Option<String>,
 
-    /// How many seeds to draw
+    /// Number of seeds to derive
     #[arg(long, value_name = "N", default_value_t = 100, requires = "from_commit")]
     count: u64,
 
-    /// Only these faults, with commas between them; `none` for none
-    #[arg(long, value_name = "LIST", value_parser = kinds)]
-    faults: Option<Kinds>,
+    /// Comma-separated faults to allow, or `none` [default: all]
+    #[arg(long, value_name = "LIST", value_parser = parse_faults)]
+    faults: Option<FaultSelection>,
 
-    /// Use registers only, and no sessions: as runs were before there were other kinds
+    /// Use only registers, without session guarantees
     #[arg(long)]
     registers_only: bool,
 
-    /// Runs at the same time [default: one per core]
+    /// Number of concurrent runs [default: one per core]
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
 
-    /// Where to write the trace of the run, if it is one. Traces of broken runs are written in any case
+    /// Write the trace to this file (single seed only). Traces of failed runs are always written
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
 
-    /// Switch on one deliberate bug after the other; succeeds if each is caught by the fixed seeds
+    /// Enable each mutation (injected bug) in turn; succeed if the fixed seeds detect all of them
     #[arg(long, conflicts_with_all = ["seeds", "from_commit", "faults", "mutation", "scenario"])]
     mutations: bool,
 
-    /// Switch on this deliberate bug
-    #[arg(long, value_name = "NAME", value_parser = mutations::of_word)]
+    /// Enable this mutation (injected bug)
+    #[arg(long, value_name = "NAME", value_parser = mutations::parse_name)]
     mutation: Option<Mutation>,
 
-    /// Run this alone
+    /// Run only this scenario
     #[arg(long, value_enum, conflicts_with = "faults")]
-    scenario: Option<Scenario>,
+    scenario: Option<ScenarioArg>,
 
-    /// Stop at the first broken promise
+    /// Stop at the first violation
     #[arg(long)]
-    until_broken: bool,
+    fail_fast: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Scenario {
-    /// Riak's model of one key: three owners and three fallbacks, put, forget, replicate, hand off
+enum ScenarioArg {
+    /// Riak's single-key model: three owners and three fallbacks put, forget, replicate and hand
+    /// off
     Kv679,
     /// 100 single-bit errors per seed in the storage files of a three-node cluster
     BitRot,
 }
 
-/// One or many.
+/// The value of `--seeds`.
 #[derive(Clone)]
-struct Seeds(Vec<u64>);
+struct SeedList(Vec<u64>);
 
-/// `none` is a list, too.
+/// The value of `--faults`. `none` gives an empty list.
 #[derive(Clone)]
-struct Kinds(Vec<Kind>);
+struct FaultSelection(Vec<SimFaultKind>);
 
-fn range(text: &str) -> Result<Seeds, String> {
+fn parse_seeds(text: &str) -> Result<SeedList, String> {
     let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text:?}: {error}"));
     match text.split_once("..") {
-        None => Ok(Seeds(vec![number(text)?])),
+        None => Ok(SeedList(vec![number(text)?])),
         Some((from, to)) => {
             let (from, to) = (number(from)?, number(to)?);
             if from > to {
-                return Err(format!("{from} is above {to}"));
+                return Err(format!("invalid seed range: {from} is greater than {to}"));
             }
-            Ok(Seeds((from..=to).collect()))
+            Ok(SeedList((from..=to).collect()))
         }
     }
 }
 
-fn kinds(text: &str) -> Result<Kinds, String> {
+fn parse_faults(text: &str) -> Result<FaultSelection, String> {
     match text {
-        "none" => Ok(Kinds(Vec::new())),
-        "all" => Ok(Kinds(Kind::ALL.to_vec())),
-        list => list.split(',').map(str::parse).collect::<Result<_, _>>().map(Kinds),
+        "none" => Ok(FaultSelection(Vec::new())),
+        "all" => Ok(FaultSelection(SimFaultKind::ALL.to_vec())),
+        list => list.split(',').map(str::parse).collect::<Result<_, _>>().map(FaultSelection),
     }
 }
 
 thread_local! {
-    /// Which run this thread is at, for the last words of a panic.
+    /// The seed that this thread is running, for the panic hook.
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = SimArgs::parse();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let jobs = cli.jobs.unwrap_or(cores);
     if cli.mutations {
-        return look_for_mutations(jobs);
+        return run_mutation_tests(jobs);
     }
-    let faults = cli.faults.as_ref().map(|Kinds(kinds)| kinds.clone());
-    let settings = Settings {
-        kinds: faults.clone().unwrap_or_else(|| Kind::ALL.to_vec()),
+    let faults = cli.faults.as_ref().map(|FaultSelection(kinds)| kinds.clone());
+    let settings = SimSettings {
+        kinds: faults.clone().unwrap_or_else(|| SimFaultKind::ALL.to_vec()),
         all_kinds: !cli.registers_only,
         mutation: cli.mutation,
-        aloud: false,
+        verbose: false,
     };
     let replay = Replay { faults, mutation: cli.mutation, registers_only: cli.registers_only };
     let seeds = match (&cli.seeds, &cli.from_commit) {
-        (Some(Seeds(seeds)), _) => seeds.clone(),
-        (None, Some(text)) => seeds_of_commit(text, cli.count),
+        (Some(SeedList(seeds)), _) => seeds.clone(),
+        (None, Some(text)) => seeds_from_commit(text, cli.count),
         (None, None) => mutations::SEEDS.collect(),
     };
-    if let Some(Scenario::BitRot) = cli.scenario {
+    if let Some(ScenarioArg::BitRot) = cli.scenario {
         return flip_bits(&seeds, jobs, &cli);
     }
-    let mut whole = true;
+    let mut passed = true;
     if cli.scenario.is_some() || (cli.seeds.is_none() && cli.mutation.is_none()) {
-        whole &= model(cli.mutation);
+        passed &= run_key_model(cli.mutation);
     }
     if cli.scenario.is_none() {
-        say_where_it_panics(replay.clone());
-        whole &= run_seeds(&seeds, &settings, jobs, &cli, &replay);
+        install_panic_hook(replay.clone());
+        passed &= run_seeds(&seeds, &settings, jobs, &cli, &replay);
     }
-    if whole { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn flip_bits(seeds: &[u64], jobs: usize, cli: &Cli) -> ExitCode {
-    let mut total = bit_rot::Report::default();
-    let mut progress = Progress::new(seeds.len());
+fn flip_bits(seeds: &[u64], jobs: usize, cli: &SimArgs) -> ExitCode {
+    let mut total = bit_rot::BitRotReport::default();
+    let mut progress = SeedProgress::new(seeds.len());
     let run = |seed| bit_rot::run(seed, bit_rot::FLIPS_PER_SEED, cli.mutation);
     for_each_seed(seeds, jobs, run, |report| {
         report.violations.iter().for_each(|violation| println!("{CAUGHT}{violation}"));
         total.add(report);
-        progress.one_more(total.violations.len());
-        if cli.until_broken && !total.violations.is_empty() { Wish::Enough } else { Wish::More }
+        progress.advance(total.violations.len());
+        if cli.fail_fast && !total.violations.is_empty() {
+            RunControl::Stop
+        } else {
+            RunControl::Continue
+        }
     });
     progress.end();
     let flips: u64 = total.files.values().map(|counts| counts.flips).sum();
@@ -184,29 +192,29 @@ fn flip_bits(seeds: &[u64], jobs: usize, cli: &Cli) -> ExitCode {
     if total.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn model(mutation: Option<Mutation>) -> bool {
-    let began = Instant::now();
-    let found = kv679::run_all(kv679::SEQUENCES, mutation);
+fn run_key_model(mutation: Option<Mutation>) -> bool {
+    let started_at = Instant::now();
+    let result = kv679::run_all(kv679::SEQUENCES, mutation);
     println!(
         "kv679: {} sequences of {} steps in {:.1} s: {}",
-        found.sequences,
-        found.steps,
-        began.elapsed().as_secs_f64(),
-        if found.broken.is_empty() { "nothing lost" } else { "BROKEN" }
+        result.sequences,
+        result.steps,
+        started_at.elapsed().as_secs_f64(),
+        if result.violations.is_empty() { "no writes lost" } else { "FAILED" }
     );
-    for (seed, why) in found.broken.iter().take(5) {
-        println!("  sequence {seed}: {why}");
+    for (seed, reason) in result.violations.iter().take(5) {
+        println!("  sequence {seed}: {reason}");
     }
-    if let Some((seed, why)) = found.broken.first() {
-        println!("{CAUGHT}sequence {seed}: {why}");
+    if let Some((seed, reason)) = result.violations.first() {
+        println!("{CAUGHT}sequence {seed}: {reason}");
     }
-    found.broken.is_empty()
+    result.violations.is_empty()
 }
 
-/// How to see a run again.
+/// The options needed to reproduce a run.
 #[derive(Clone)]
 struct Replay {
-    faults: Option<Vec<Kind>>,
+    faults: Option<Vec<SimFaultKind>>,
     mutation: Option<Mutation>,
     registers_only: bool,
 }
@@ -215,12 +223,12 @@ impl Replay {
     fn command(&self, seed: u64) -> String {
         let mut command = format!("atoll-sim --seeds {seed}");
         if let Some(kinds) = &self.faults {
-            let words: Vec<&str> = kinds.iter().map(|kind| kind.word()).collect();
-            let list = if words.is_empty() { "none".to_owned() } else { words.join(",") };
+            let names: Vec<&str> = kinds.iter().map(|kind| kind.as_str()).collect();
+            let list = if names.is_empty() { "none".to_owned() } else { names.join(",") };
             command += &format!(" --faults {list}");
         }
         if let Some(mutation) = self.mutation {
-            command += &format!(" --mutation {}", mutations::word(mutation));
+            command += &format!(" --mutation {}", mutations::name(mutation));
         }
         if self.registers_only {
             command += " --registers-only";
@@ -229,69 +237,76 @@ impl Replay {
     }
 }
 
-fn run_seeds(seeds: &[u64], settings: &Settings, jobs: usize, cli: &Cli, replay: &Replay) -> bool {
-    let began = Instant::now();
-    let mut all = Figures::default();
+fn run_seeds(
+    seeds: &[u64],
+    settings: &SimSettings,
+    jobs: usize,
+    cli: &SimArgs,
+    replay: &Replay,
+) -> bool {
+    let started_at = Instant::now();
+    let mut all = SimStats::default();
     let mut failed = Vec::new();
-    let mut progress = Progress::new(seeds.len());
+    let mut progress = SeedProgress::new(seeds.len());
     run_many(seeds, settings, jobs, |verdict| {
-        all.add(&verdict.figures);
-        progress.one_more(failed.len());
+        all.add(&verdict.stats);
+        progress.advance(failed.len());
         if let (Some(file), 1) = (&cli.trace, seeds.len()) {
             write_trace(file, &verdict);
             println!("trace {} written to {}", &verdict.record.hash[..16], file.display());
         }
-        if verdict.broken.is_empty() {
-            return Wish::More;
+        if verdict.violations.is_empty() {
+            return RunControl::Continue;
         }
         failed.push(verdict.seed);
-        show(&verdict, replay);
-        if cli.until_broken { Wish::Enough } else { Wish::More }
+        print_failure(&verdict, replay);
+        if cli.fail_fast { RunControl::Stop } else { RunControl::Continue }
     });
     progress.end();
-    let took = began.elapsed().as_secs_f64().max(0.001);
+    let elapsed = started_at.elapsed().as_secs_f64().max(0.001);
     print!("{all}");
     println!(
-        "  {} seeds in {took:.1} s: {:.0} seeds per minute, {:.0} messages per second on {jobs} threads",
+        "  {} seeds in {elapsed:.1} s: {:.0} seeds per minute, {:.0} messages per second on \
+             {jobs} threads",
         all.seeds,
-        all.seeds as f64 / took * 60.0,
-        all.messages as f64 / took
+        all.seeds as f64 / elapsed * 60.0,
+        all.messages as f64 / elapsed
     );
     match failed.as_slice() {
-        [] => println!("  nothing was broken"),
-        some => println!("  BROKEN in {} of {} seeds: {some:?}", some.len(), all.seeds),
+        [] => println!("  no violations"),
+        some => println!("  FAILED in {} of {} seeds: {some:?}", some.len(), all.seeds),
     }
     failed.is_empty()
 }
 
-fn show(verdict: &Verdict, replay: &Replay) {
+fn print_failure(verdict: &SimResult, replay: &Replay) {
     let seed = verdict.seed;
-    println!("{CAUGHT}seed {seed}: {}", verdict.broken[0]);
-    for broken in verdict.broken.iter().skip(1).take(4) {
-        println!("  {broken}");
+    println!("{CAUGHT}seed {seed}: {}", verdict.violations[0]);
+    for violation in verdict.violations.iter().skip(1).take(4) {
+        println!("  {violation}");
     }
-    if verdict.broken.len() > 5 {
-        println!("  and {} more", verdict.broken.len() - 5);
+    if verdict.violations.len() > 5 {
+        println!("  and {} more", verdict.violations.len() - 5);
     }
     println!("  replay: {}", replay.command(seed));
     if replay.mutation.is_none() {
-        let folder = std::env::temp_dir().join("atoll-sim");
-        let file = folder.join(format!("{seed}.trace"));
-        let _ = fs::create_dir_all(&folder);
+        let dir = std::env::temp_dir().join("atoll-sim");
+        let file = dir.join(format!("{seed}.trace"));
+        let _ = fs::create_dir_all(&dir);
         write_trace(&file, verdict);
         println!("  trace:  {}", file.display());
     }
 }
 
-/// The trace for people, and beside it the history for `atoll testnet judge`.
-fn write_trace(file: &Path, verdict: &Verdict) {
+/// Writes the human-readable trace and, next to it, the history in the `atoll-check` format.
+fn write_trace(file: &Path, verdict: &SimResult) {
     let write = || -> io::Result<()> {
         let mut trace = io::BufWriter::new(fs::File::create(file)?);
         for line in &verdict.record.lines {
             writeln!(trace, "{line}")?;
         }
-        for broken in &verdict.broken {
-            writeln!(trace, "BROKEN {broken}")?;
+        for violation in &verdict.violations {
+            writeln!(trace, "VIOLATION {violation}")?;
         }
         writeln!(trace, "hash {}", verdict.record.hash)?;
         trace.flush()?;
@@ -302,19 +317,19 @@ fn write_trace(file: &Path, verdict: &Verdict) {
         history.flush()
     };
     if let Err(error) = write() {
-        eprintln!("{}: {error}", file.display());
+        eprintln!("cannot write trace {}: {error}", file.display());
     }
 }
 
-/// In a release build a panic ends the process. It shall not end without saying where.
-fn say_where_it_panics(replay: Replay) {
+/// Reports the seed on a panic, which terminates the process in a release build.
+fn install_panic_hook(replay: Replay) {
     atoll_sim::run::on_begin(|seed| SEED.set(Some(seed)));
-    let before = std::panic::take_hook();
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        before(panic);
+        previous_hook(panic);
         if let Some(seed) = SEED.get() {
-            let why = panic.to_string().replace('\n', " ");
-            println!("{CAUGHT}seed {seed}: a node stops at an assertion: {why}");
+            let reason = panic.to_string().replace('\n', " ");
+            println!("{CAUGHT}seed {seed}: a node panicked: {reason}");
             println!("  replay: {}", replay.command(seed));
             let _ = io::stdout().flush();
             std::process::exit(1);
@@ -322,26 +337,26 @@ fn say_where_it_panics(replay: Replay) {
     }));
 }
 
-fn look_for_mutations(jobs: usize) -> ExitCode {
+fn run_mutation_tests(jobs: usize) -> ExitCode {
     let mut missed = Vec::new();
     for mutation in Mutation::ALL {
-        let began = Instant::now();
-        let word = mutations::word(mutation);
-        let found = mutations::look_for(mutation, jobs);
-        let took = began.elapsed().as_secs_f64();
-        match &found {
-            Ok(Some(by)) => println!("{word:<22} caught in {took:5.1} s by {by}"),
-            Ok(None) => println!("{word:<22} NOT CAUGHT"),
-            Err(error) => println!("{word:<22} NOT CAUGHT: {error}"),
+        let started_at = Instant::now();
+        let name = mutations::name(mutation);
+        let result = mutations::search(mutation, jobs);
+        let elapsed = started_at.elapsed().as_secs_f64();
+        match &result {
+            Ok(Some(detector)) => println!("{name:<22} caught in {elapsed:5.1} s by {detector}"),
+            Ok(None) => println!("{name:<22} NOT CAUGHT"),
+            Err(error) => println!("{name:<22} NOT CAUGHT: {error}"),
         }
         let _ = io::stdout().flush();
-        if !matches!(found, Ok(Some(_))) {
-            missed.push(word);
+        if !matches!(result, Ok(Some(_))) {
+            missed.push(name);
         }
     }
     match missed.as_slice() {
         [] => {
-            println!("of {} deliberate bugs none was missed", Mutation::ALL.len());
+            println!("all {} mutations were caught", Mutation::ALL.len());
             ExitCode::SUCCESS
         }
         some => {
@@ -351,32 +366,39 @@ fn look_for_mutations(jobs: usize) -> ExitCode {
     }
 }
 
-/// A line on the terminal that says how far it is.
-struct Progress {
-    of: usize,
+/// A progress line on the terminal.
+struct SeedProgress {
+    total: usize,
     done: usize,
-    began: Instant,
-    said: Instant,
-    shown: bool,
+    started_at: Instant,
+    last_printed: Instant,
+    is_terminal: bool,
 }
 
-impl Progress {
-    fn new(of: usize) -> Self {
+impl SeedProgress {
+    fn new(total: usize) -> Self {
         let now = Instant::now();
-        Progress { of, done: 0, began: now, said: now, shown: io::stderr().is_terminal() }
+        SeedProgress {
+            total,
+            done: 0,
+            started_at: now,
+            last_printed: now,
+            is_terminal: io::stderr().is_terminal(),
+        }
     }
 
-    fn one_more(&mut self, failed: usize) {
+    fn advance(&mut self, failed: usize) {
         self.done += 1;
-        let every = if self.shown { Duration::from_millis(200) } else { Duration::from_secs(20) };
-        if self.said.elapsed() < every {
+        let interval =
+            if self.is_terminal { Duration::from_millis(200) } else { Duration::from_secs(20) };
+        if self.last_printed.elapsed() < interval {
             return;
         }
-        self.said = Instant::now();
-        let (done, of) = (self.done, self.of);
-        let seconds = self.began.elapsed().as_secs();
-        let line = format!("{done} of {of} seeds in {seconds} s, {failed} broken");
-        if self.shown {
+        self.last_printed = Instant::now();
+        let (done, total) = (self.done, self.total);
+        let seconds = self.started_at.elapsed().as_secs();
+        let line = format!("{done} of {total} seeds in {seconds} s, {failed} failed");
+        if self.is_terminal {
             eprint!("\r{line}  ");
         } else {
             eprintln!("{line}");
@@ -384,7 +406,7 @@ impl Progress {
     }
 
     fn end(&self) {
-        if self.shown {
+        if self.is_terminal {
             eprint!("\r{:60}\r", "");
         }
     }

@@ -1,4 +1,4 @@
-//! Many seeds on a few threads: each run has a thread for itself, and none knows of another.
+//! Runs many seeds on a thread pool. Each run is single-threaded and independent of the others.
 
 use std::{
     sync::{
@@ -8,17 +8,17 @@ use std::{
     thread,
 };
 
-use crate::run::{Settings, Verdict, run};
+use crate::run::{SimResult, SimSettings, run};
 
-/// Runs the seeds in their order, several at a time, and shows each verdict as it comes. Ends early when whoever is shown
-/// one has seen enough.
+/// Runs the seeds in order, `jobs` at a time, and passes each result to `on_result`. Stops early if
+/// it returns [`RunControl::Stop`].
 pub fn run_many(
     seeds: &[u64],
-    settings: &Settings,
+    settings: &SimSettings,
     jobs: usize,
-    shown: impl FnMut(Verdict) -> Wish,
+    on_result: impl FnMut(SimResult) -> RunControl,
 ) {
-    for_each_seed(seeds, jobs, |seed| run(seed, settings), shown);
+    for_each_seed(seeds, jobs, |seed| run(seed, settings), on_result);
 }
 
 /// Like [`run_many`], for any scenario.
@@ -26,15 +26,15 @@ pub fn for_each_seed<T: Send>(
     seeds: &[u64],
     jobs: usize,
     run: impl Fn(u64) -> T + Sync,
-    mut shown: impl FnMut(T) -> Wish,
+    mut on_result: impl FnMut(T) -> RunControl,
 ) {
-    let (next, enough) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let (next, should_stop) = (AtomicUsize::new(0), AtomicBool::new(false));
     let (sender, verdicts) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (sender, next, enough, run) = (sender.clone(), &next, &enough, &run);
+            let (sender, next, should_stop, run) = (sender.clone(), &next, &should_stop, &run);
             scope.spawn(move || {
-                while !enough.load(Ordering::Relaxed)
+                while !should_stop.load(Ordering::Relaxed)
                     && let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed))
                     && sender.send(run(*seed)).is_ok()
                 {}
@@ -42,24 +42,24 @@ pub fn for_each_seed<T: Send>(
         }
         drop(sender);
         for verdict in verdicts {
-            if shown(verdict) == Wish::Enough {
-                enough.store(true, Ordering::Relaxed);
+            if on_result(verdict) == RunControl::Stop {
+                should_stop.store(true, Ordering::Relaxed);
             }
         }
     });
 }
 
-/// Whether to go on.
+/// The decision whether to start further runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
-    /// Go on.
-    More,
-    /// Begin no other run.
-    Enough,
+pub enum RunControl {
+    /// Continue with the next seed.
+    Continue,
+    /// Start no further runs.
+    Stop,
 }
 
-/// Seeds that a commit decides: the same for everybody, and others for the next one.
-pub fn seeds_of_commit(commit: &str, count: u64) -> Vec<u64> {
+/// Derives `count` seeds deterministically from a commit ID.
+pub fn seeds_from_commit(commit: &str, count: u64) -> Vec<u64> {
     let seed = |number: u64| {
         let mut hash = blake3::Hasher::new();
         hash.update(commit.as_bytes());

@@ -1,8 +1,9 @@
-//! Deliberate bugs, switched on one by one: a net that catches nothing has holes.
+//! Mutation testing: enables injected bugs one at a time to verify that the simulator detects them.
 //!
-//! Each bug must be caught by one of the fixed seeds. A process of its own looks for it, because a bug may well make a node
-//! stop at one of its assertions, and in a release build that ends the process; it counts as caught, too. Bugs of a ring
-//! that changes are looked for with the fault `ring` alone, two of them with the model of [`crate::kv679`].
+//! Each bug must be caught by one of the fixed seeds. The search runs in a child process, because a
+//! bug may trigger an assertion in a node, which terminates the process in a release build; that
+//! also counts as caught. Bugs in topology changes are searched for with only the `ring` fault, and
+//! two of them with the model in [`crate::kv679`].
 
 use std::{
     env, io,
@@ -11,28 +12,28 @@ use std::{
 
 use atoll_node::mutation::Mutation;
 
-use crate::faults::Kind;
+use crate::faults::SimFaultKind;
 
 /// The fixed seeds.
 pub const SEEDS: std::ops::RangeInclusive<u64> = 1..=100;
 
-/// More fixed seeds, for bugs that take a rare coincidence.
+/// Additional fixed seeds, for bugs that need a rare coincidence.
 const MORE_SEEDS: std::ops::RangeInclusive<u64> = 301..=400;
 
-/// And for the rarest ones.
+/// Fixed seeds for the rarest bugs.
 const RAREST_SEEDS: std::ops::RangeInclusive<u64> = 431..=480;
 
-/// For bugs that one seed in some hundred meets, with the faults that suit them.
+/// Seeds for bugs that only one in several hundred seeds triggers, even with suitable faults.
 const MANY_SEEDS: std::ops::RangeInclusive<u64> = 1..=800;
 
-/// Two homes of one key, each of which takes the other for dead at the right moment.
-const DUELS: &str = "delay,pause,flapping,isolated";
+/// Faults that make two proposers of one key each consider the other dead.
+const DUELING_PROPOSER_FAULTS: &str = "delay,pause,flapping,isolated";
 
-/// With these an owner that has lost its memory is soon asked without those who know better.
-const LOSSES: &str = "wipe,isolated,flapping,loss";
+/// Faults that make a recovering owner receive requests while up-to-date owners are unreachable.
+const DATA_LOSS_FAULTS: &str = "wipe,isolated,flapping,loss";
 
-/// The word for people.
-pub fn word(mutation: Mutation) -> &'static str {
+/// Returns the command-line name of a mutation.
+pub fn name(mutation: Mutation) -> &'static str {
     match mutation {
         Mutation::IgnoreRevocation => "ignore-revocation",
         Mutation::CheckAccessOnce => "check-access-once",
@@ -41,34 +42,34 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::IgnoreSuspension => "ignore-suspension",
         Mutation::SkipFsync => "skip-fsync",
         Mutation::ReuseDot => "reuse-dot",
-        Mutation::DotOutsideTurn => "dot-outside-turn",
+        Mutation::DotOutsideCriticalSection => "dot-outside-critical-section",
         Mutation::ExtendFromRecord => "extend-from-record",
         Mutation::TrustOldNotes => "trust-old-notes",
         Mutation::DropHintEarly => "drop-hint-early",
         Mutation::ReplyWithRecord => "reply-with-record",
-        Mutation::CountDoubt => "count-doubt",
+        Mutation::CountUnverified => "count-unverified",
         Mutation::TrustOtherRole => "trust-other-role",
         Mutation::BackupWithoutPause => "backup-without-pause",
         Mutation::BackupIgnoresExpiry => "backup-ignores-expiry",
         Mutation::BackupIgnoresCoverage => "backup-ignores-coverage",
         Mutation::DeleteWithoutEvent => "delete-without-event",
-        Mutation::ForgetLease => "forget-lease",
+        Mutation::ForgetReservation => "forget-reservation",
         Mutation::FallbackIsOwner => "fallback-is-owner",
-        Mutation::EmptyIsTruth => "empty-is-truth",
+        Mutation::TrustEmptyReplica => "trust-empty-replica",
         Mutation::AckEarly => "ack-early",
         Mutation::NewerClockWins => "newer-clock-wins",
         Mutation::SkipFence => "skip-fence",
         Mutation::FenceOthersOnly => "fence-others-only",
-        Mutation::SpeakOfViewEarly => "speak-of-view-early",
+        Mutation::PublishViewEarly => "publish-view-early",
         Mutation::CountJoining => "count-joining",
         Mutation::ReadOldOnly => "read-old-only",
         Mutation::SkipBarrier => "skip-barrier",
         Mutation::DeleteEarly => "delete-early",
         Mutation::AcceptDeadSession => "accept-dead-session",
-        Mutation::EnterEmpty => "enter-empty",
+        Mutation::CountBeforeCopy => "count-before-copy",
         Mutation::ReuseActor => "reuse-actor",
         Mutation::TrustCopy => "trust-copy",
-        Mutation::IgnoreMemory => "ignore-memory",
+        Mutation::IgnoreLaterStart => "ignore-later-start",
         Mutation::TrustView => "trust-view",
         Mutation::SameCounters => "same-counters",
         Mutation::TwoProcesses => "two-processes",
@@ -84,14 +85,14 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::CountTwice => "count-twice",
         Mutation::RemoveUnseen => "remove-unseen",
         Mutation::OwnSetContext => "own-set-context",
-        Mutation::KeepOutline => "keep-outline",
+        Mutation::StaleCausalCache => "stale-causal-cache",
         Mutation::StopReplayAtDamage => "stop-replay-at-damage",
         Mutation::HideDamagedBlock => "hide-damaged-block",
         Mutation::NoPrepare => "no-prepare",
         Mutation::IgnoreOwnPromise => "ignore-own-promise",
         Mutation::ReadUnfinished => "read-unfinished",
         Mutation::RepairAgainstPromise => "repair-against-promise",
-        Mutation::VoteAsBefore => "vote-as-before",
+        Mutation::VoteAfterDataLoss => "vote-after-data-loss",
         Mutation::VoteAfterOne => "vote-after-one",
         Mutation::RefusedIsNotApplied => "refused-is-not-applied",
         Mutation::RaiseSince => "raise-since",
@@ -100,7 +101,7 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::CopyObeysPromise => "copy-obeys-promise",
         Mutation::ForgetOutcomeEarly => "forget-outcome-early",
         Mutation::FinishEarly => "finish-early",
-        Mutation::CancelHereOnly => "cancel-here-only",
+        Mutation::AbortOneKeyOnly => "abort-one-key-only",
         Mutation::ReadPastIntent => "read-past-intent",
         Mutation::CheckWithoutHold => "check-without-hold",
         Mutation::IgnoreToken => "ignore-token",
@@ -115,66 +116,67 @@ pub fn word(mutation: Mutation) -> &'static str {
         Mutation::CollectPartlyCovered => "collect-partly-covered",
         Mutation::IgnoreHints => "ignore-hints",
         Mutation::SkipComparison => "skip-comparison",
-        Mutation::FloorForAbsentOnly => "floor-for-absent-only",
-        Mutation::FloorFirst => "floor-first",
-        Mutation::CopyWithoutFloor => "copy-without-floor",
-        Mutation::KeepFloor => "keep-floor",
+        Mutation::WatermarkForAbsentOnly => "watermark-for-absent-only",
+        Mutation::WatermarkBeforeComparison => "watermark-before-comparison",
+        Mutation::CopyWithoutWatermark => "copy-without-watermark",
+        Mutation::KeepWatermark => "keep-watermark",
         Mutation::DamagedIsCollected => "damaged-is-collected",
         Mutation::DamagedRangeIsAbsent => "damaged-range-is-absent",
         Mutation::DamagedMetadataIsAbsent => "damaged-metadata-is-absent",
         Mutation::ListingSkipsDamage => "listing-skips-damage",
         Mutation::ExpireAll => "expire-all",
-        Mutation::ExpireAlone => "expire-alone",
+        Mutation::ExpireLocally => "expire-locally",
         Mutation::CollectWithoutFence => "collect-without-fence",
-        Mutation::FloorAgainstOwners => "floor-against-owners",
-        Mutation::ForgetFloor => "forget-floor",
+        Mutation::WatermarkAgainstOwners => "watermark-against-owners",
+        Mutation::ForgetWatermark => "forget-watermark",
     }
 }
 
-/// The bug of this word.
+/// Parses the name of a mutation.
 ///
 /// # Errors
-/// There is none; the words there are.
-pub fn of_word(text: &str) -> Result<Mutation, String> {
-    let found = Mutation::ALL.into_iter().find(|mutation| word(*mutation) == text);
+/// Returns a message that lists the valid names if the name is unknown.
+pub fn parse_name(text: &str) -> Result<Mutation, String> {
+    let found = Mutation::ALL.into_iter().find(|mutation| name(*mutation) == text);
     found.ok_or_else(|| {
-        let words: Vec<&str> = Mutation::ALL.into_iter().map(word).collect();
-        format!("no deliberate bug is called {text:?}; there are {}", words.join(", "))
+        let names: Vec<&str> = Mutation::ALL.into_iter().map(name).collect();
+        format!("unknown mutation {text:?}; expected one of: {}", names.join(", "))
     })
 }
 
-/// Where a bug is looked for.
+/// The configuration used to search for a mutation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Where {
-    /// In the fixed seeds with all faults, with registers alone.
-    Everywhere,
-    /// In the same, with values of all kinds and with sessions.
-    Kinds,
-    /// In the same, with strong keys as well.
+pub enum SearchScope {
+    /// The fixed seeds with all faults and only registers.
+    Registers,
+    /// The fixed seeds with all faults, all kinds of values, and sessions.
+    AllKinds,
+    /// Like `AllKinds`, with strong keys as well.
     Strong,
-    /// In the fixed seeds with changes of the ring, and no other faults.
+    /// The fixed seeds with topology changes and no other faults.
     Ring,
-    /// In the fixed seeds with this fault alone.
-    With(Kind),
-    /// In the fixed seeds with all faults, while tombstones are collected.
-    Collection,
-    /// In the fixed seeds with strong keys and backups, and no other faults.
+    /// The fixed seeds with only this fault.
+    SingleFault(SimFaultKind),
+    /// The fixed seeds with all faults and tombstone GC.
+    Gc,
+    /// The fixed seeds with strong keys and backups, and no other faults.
     Backup,
-    /// In the scenario of [`crate::access`].
+    /// The scenario in [`crate::access`].
     Access,
-    /// In the model of one key.
+    /// The single-key model.
     Model,
-    /// Nowhere: too few seeds meet what it breaks. A story in `tests/` plays it.
-    Story,
+    /// No search, because too few seeds trigger the bug. A scripted test in `tests/` covers it.
+    ScenarioTest,
 }
 
-/// Whether a bug is one of strong keys: others are looked for without them.
-pub fn is_of_strong(mutation: Mutation) -> bool {
-    matches!(place(mutation), Where::Strong | Where::Backup) || is_of_recovery(mutation)
+/// Returns true for a bug in strong keys. Searches for other bugs run without strong keys.
+pub fn affects_strong_keys(mutation: Mutation) -> bool {
+    matches!(search_scope(mutation), SearchScope::Strong | SearchScope::Backup)
+        || affects_recovery(mutation)
 }
 
-/// Returns true for a bug in recovery after a start. It is looked for with nodes that wait.
-pub fn is_of_recovery(mutation: Mutation) -> bool {
+/// Returns true for a bug in recovery after a start. Its search uses `unverified_start = "wait"`.
+pub fn affects_recovery(mutation: Mutation) -> bool {
     use Mutation::{
         CopyIsVote, RecoverFromOne, SkipPromiseTransfer, SkipRecovery, SkipRestartFence,
     };
@@ -182,24 +184,26 @@ pub fn is_of_recovery(mutation: Mutation) -> bool {
         .contains(&mutation)
 }
 
-/// Whether a bug is one of watches: others are looked for without watchers.
-pub fn is_of_watches(mutation: Mutation) -> bool {
+/// Returns true for a bug in watches. Searches for other bugs run without watchers.
+pub fn affects_watches(mutation: Mutation) -> bool {
     matches!(mutation, Mutation::WatchRepeats | Mutation::WatchKeepsFirst)
 }
 
-/// Where this one is looked for.
-pub fn place(mutation: Mutation) -> Where {
+/// Returns the configuration used to search for a mutation.
+pub fn search_scope(mutation: Mutation) -> SearchScope {
     match mutation {
-        Mutation::StopReplayAtDamage | Mutation::HideDamagedBlock => Where::With(Kind::Corruption),
+        Mutation::StopReplayAtDamage | Mutation::HideDamagedBlock => {
+            SearchScope::SingleFault(SimFaultKind::Corruption)
+        }
         Mutation::IgnoreRevocation
         | Mutation::CheckAccessOnce
         | Mutation::SkipAccessBarrier
         | Mutation::TrustLostAccess
-        | Mutation::IgnoreSuspension => Where::Access,
-        Mutation::TrustOtherRole => Where::Model,
+        | Mutation::IgnoreSuspension => SearchScope::Access,
+        Mutation::TrustOtherRole => SearchScope::Model,
         Mutation::BackupWithoutPause
         | Mutation::BackupIgnoresExpiry
-        | Mutation::BackupIgnoresCoverage => Where::Backup,
+        | Mutation::BackupIgnoresCoverage => SearchScope::Backup,
         Mutation::FenceOthersOnly
         | Mutation::VoteAfterOne
         | Mutation::SkipRecovery
@@ -209,7 +213,7 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::CopyIsVote
         | Mutation::SkipWitnesses
         | Mutation::TrustCopy
-        | Mutation::IgnoreMemory
+        | Mutation::IgnoreLaterStart
         | Mutation::AnchorAtDamagedKey
         | Mutation::MovedRecordIsVote
         | Mutation::RefusedIsNotApplied
@@ -223,104 +227,110 @@ pub fn place(mutation: Mutation) -> Where {
         | Mutation::WatchLostRevision
         | Mutation::CopyObeysPromise
         | Mutation::ForgetOutcomeEarly
-        | Mutation::TrustView => Where::Story,
-        Mutation::SameCounters => Where::With(Kind::Rollback),
-        Mutation::TwoProcesses => Where::With(Kind::Twin),
-        Mutation::ForgetLease
+        | Mutation::TrustView => SearchScope::ScenarioTest,
+        Mutation::SameCounters => SearchScope::SingleFault(SimFaultKind::Rollback),
+        Mutation::TwoProcesses => SearchScope::SingleFault(SimFaultKind::Twin),
+        Mutation::ForgetReservation
         | Mutation::SkipFence
-        | Mutation::SpeakOfViewEarly
+        | Mutation::PublishViewEarly
         | Mutation::CountJoining
         | Mutation::ReadOldOnly
         | Mutation::SkipBarrier
         | Mutation::DeleteEarly
         | Mutation::AcceptDeadSession
-        | Mutation::EnterEmpty => Where::Ring,
+        | Mutation::CountBeforeCopy => SearchScope::Ring,
         Mutation::ForgetSession
         | Mutation::CountTwice
         | Mutation::RemoveUnseen
         | Mutation::OwnSetContext
-        | Mutation::KeepOutline => Where::Kinds,
+        | Mutation::StaleCausalCache => SearchScope::AllKinds,
         Mutation::NoPrepare
         | Mutation::IgnoreOwnPromise
         | Mutation::ReadUnfinished
         | Mutation::RepairAgainstPromise
-        | Mutation::VoteAsBefore
+        | Mutation::VoteAfterDataLoss
         | Mutation::FinishEarly
-        | Mutation::CancelHereOnly
+        | Mutation::AbortOneKeyOnly
         | Mutation::ReadPastIntent
         | Mutation::CheckWithoutHold
         | Mutation::WatchRepeats
         | Mutation::WatchKeepsFirst
-        | Mutation::IgnoreToken => Where::Strong,
-        Mutation::GracePeriod | Mutation::SkipComparison => Where::Collection,
+        | Mutation::IgnoreToken => SearchScope::Strong,
+        Mutation::GracePeriod | Mutation::SkipComparison => SearchScope::Gc,
         Mutation::CollectPartlyCovered
         | Mutation::IgnoreHints
-        | Mutation::FloorForAbsentOnly
-        | Mutation::FloorFirst
-        | Mutation::CopyWithoutFloor
-        | Mutation::KeepFloor
+        | Mutation::WatermarkForAbsentOnly
+        | Mutation::WatermarkBeforeComparison
+        | Mutation::CopyWithoutWatermark
+        | Mutation::KeepWatermark
         | Mutation::DamagedIsCollected
         | Mutation::DamagedRangeIsAbsent
         | Mutation::DamagedMetadataIsAbsent
         | Mutation::ListingSkipsDamage
         | Mutation::ExpireAll
         | Mutation::CollectWithoutFence
-        | Mutation::FloorAgainstOwners
-        | Mutation::ForgetFloor
-        | Mutation::ExpireAlone => Where::Story,
+        | Mutation::WatermarkAgainstOwners
+        | Mutation::ForgetWatermark
+        | Mutation::ExpireLocally => SearchScope::ScenarioTest,
         Mutation::ReuseActor
         | Mutation::SkipFsync
         | Mutation::ReuseDot
-        | Mutation::DotOutsideTurn
+        | Mutation::DotOutsideCriticalSection
         | Mutation::ExtendFromRecord
         | Mutation::TrustOldNotes
         | Mutation::DropHintEarly
         | Mutation::ReplyWithRecord
-        | Mutation::CountDoubt
+        | Mutation::CountUnverified
         | Mutation::DeleteWithoutEvent
         | Mutation::FallbackIsOwner
-        | Mutation::EmptyIsTruth
+        | Mutation::TrustEmptyReplica
         | Mutation::AckEarly
-        | Mutation::NewerClockWins => Where::Everywhere,
+        | Mutation::NewerClockWins => SearchScope::Registers,
     }
 }
 
-/// Looks for one bug with a process of its own. What caught it, or nothing.
+/// Searches for a mutation in a child process. Returns the violation that caught it, if any.
 ///
 /// # Errors
-/// The process could not be run, or ended otherwise than it should.
-pub fn look_for(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
+/// Fails if the process cannot be started or exits unexpectedly.
+pub fn search(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
     let mut command = Command::new(env::current_exe()?);
-    command.args(["--mutation", word(mutation), "--jobs", &jobs.to_string(), "--until-broken"]);
+    command.args(["--mutation", name(mutation), "--jobs", &jobs.to_string(), "--fail-fast"]);
     let seeds = match mutation {
-        Mutation::KeepOutline | Mutation::EmptyIsTruth | Mutation::ReadUnfinished => MORE_SEEDS,
-        Mutation::IgnoreOwnPromise | Mutation::VoteAsBefore => MANY_SEEDS,
-        Mutation::EnterEmpty => RAREST_SEEDS,
+        Mutation::StaleCausalCache | Mutation::TrustEmptyReplica | Mutation::ReadUnfinished => {
+            MORE_SEEDS
+        }
+        Mutation::IgnoreOwnPromise | Mutation::VoteAfterDataLoss => MANY_SEEDS,
+        Mutation::CountBeforeCopy => RAREST_SEEDS,
         _ => SEEDS,
     };
     let seeds = format!("{}..{}", seeds.start(), seeds.end());
-    match place(mutation) {
-        Where::Story => {
-            return Ok(Some("nothing here: not looked for, see the stories in tests/".into()));
+    match search_scope(mutation) {
+        SearchScope::ScenarioTest => {
+            return Ok(Some("a scripted test in tests/ (not run here)".into()));
         }
-        Where::Model => command.args(["--scenario", "kv679"]),
-        Where::Everywhere | Where::Collection => {
+        SearchScope::Model => command.args(["--scenario", "kv679"]),
+        SearchScope::Registers | SearchScope::Gc => {
             command.args(["--registers-only", "--seeds", &seeds])
         }
-        Where::Strong if mutation == Mutation::IgnoreOwnPromise => {
-            command.args(["--seeds", &seeds, "--faults", DUELS])
+        SearchScope::Strong if mutation == Mutation::IgnoreOwnPromise => {
+            command.args(["--seeds", &seeds, "--faults", DUELING_PROPOSER_FAULTS])
         }
-        Where::Strong if mutation == Mutation::VoteAsBefore => {
-            command.args(["--seeds", &seeds, "--faults", LOSSES])
+        SearchScope::Strong if mutation == Mutation::VoteAfterDataLoss => {
+            command.args(["--seeds", &seeds, "--faults", DATA_LOSS_FAULTS])
         }
-        Where::Kinds | Where::Strong | Where::Access => command.args(["--seeds", &seeds]),
-        Where::Backup => command.args(["--seeds", &seeds, "--faults", Kind::Backup.word()]),
-        Where::Ring => {
-            let ring = Kind::Ring.word();
+        SearchScope::AllKinds | SearchScope::Strong | SearchScope::Access => {
+            command.args(["--seeds", &seeds])
+        }
+        SearchScope::Backup => {
+            command.args(["--seeds", &seeds, "--faults", SimFaultKind::Backup.as_str()])
+        }
+        SearchScope::Ring => {
+            let ring = SimFaultKind::Ring.as_str();
             command.args(["--registers-only", "--seeds", &seeds, "--faults", ring])
         }
-        Where::With(fault) => {
-            command.args(["--registers-only", "--seeds", &seeds, "--faults", fault.word()])
+        SearchScope::SingleFault(fault) => {
+            command.args(["--registers-only", "--seeds", &seeds, "--faults", fault.as_str()])
         }
     };
     let output = command.stderr(Stdio::null()).output()?;
@@ -328,10 +338,12 @@ pub fn look_for(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
     let caught = text.lines().find_map(|line| line.strip_prefix(CAUGHT)).map(str::to_owned);
     match (output.status.code(), caught) {
         (Some(0), None) => Ok(None),
-        (Some(1), Some(by)) => Ok(Some(by)),
-        (code, _) => Err(io::Error::other(format!("the search ended with {code:?}: {text}"))),
+        (Some(1), Some(detector)) => Ok(Some(detector)),
+        (code, _) => {
+            Err(io::Error::other(format!("mutation search exited with code {code:?}: {text}")))
+        }
     }
 }
 
-/// What the line begins with in which a process says what it has caught.
+/// The prefix of the output line that reports a violation.
 pub const CAUGHT: &str = "caught: ";

@@ -1,25 +1,26 @@
-//! Whoever makes faults happen, and takes them back.
+//! The nemesis, which injects and heals faults.
 //!
-//! Every so often one of the kinds that the run allows is drawn and begun. What lasts is kept in a list with the moment of
-//! its end; several may last at the same time, and links are always what all of them together make of them. A fault that
-//! would destroy the last copy of anything is not begun ([`crate::durable_copies`]).
+//! At random intervals it injects one of the faults that the run allows. Faults with a duration are
+//! stored in a list with their end time. Several may be active at once, and link state always
+//! reflects their combined effect. A fault that would destroy the last copy of a write is skipped
+//! ([`crate::durable_copies`]).
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 use atoll_node::{
-    storage::{Room, Space, memory::MemoryStore},
-    testing::faulty_store::Deed,
+    storage::{DiskCapacity, Keyspace, memory::MemoryStore},
+    testing::faulty_store::StoreOperation,
 };
 use atoll_ring::NodeId;
-use atoll_transport::{memory::Weather, rng::SeededRng};
+use atoll_transport::{memory::LinkConditions, rng::SeededRng};
 use tokio::time::Instant;
 
 use crate::{
-    cluster::SYNC,
+    cluster::SYNC_LATENCY,
     durable_copies,
-    faults::Kind,
+    faults::SimFaultKind,
     session::CLIENTS_FROM,
-    world::{World, boot},
+    world::{SimWorld, boot},
 };
 
 mod copies;
@@ -30,96 +31,96 @@ mod shapes;
 
 use copies::Rollback;
 use corruption::CorruptDisk;
-use destruction::is_unread;
+use destruction::has_undetected_damage;
 use membership::Election;
 use shapes::pairs;
 
-/// How often to look whether a disk has broken or a fault is over.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The interval between checks for failed disks and expired faults.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often to ask nodes that have lost something how they are.
-const LOOK_CLOSER_EVERY: Duration = Duration::from_millis(100);
+/// The interval between status queries to nodes that have lost data.
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The disk of a node: what is on it when it is full, and when it is not.
+/// The capacity of a node's disk.
 const DISK_BYTES: u64 = 1 << 30;
 
-/// From, to.
-type Link = (NodeId, NodeId);
+/// A link as a (source, destination) pair.
+type DirectedLink = (NodeId, NodeId);
 
-/// Makes faults happen.
+/// The fault injector.
 pub struct Nemesis {
-    chance: SeededRng,
-    kinds: Vec<Kind>,
+    rng: SeededRng,
+    kinds: Vec<SimFaultKind>,
     /// The longest pause between two faults.
     pause_ms: u64,
     clients: u32,
-    /// The weather without faults.
-    fair: Weather,
-    lasting: Vec<Lasting>,
-    /// Disks as they once were.
+    /// The link conditions when no fault is active.
+    baseline: LinkConditions,
+    active: Vec<ActiveSimFault>,
+    /// Earlier copies of disks.
     copies: BTreeMap<NodeId, MemoryStore>,
-    /// All disks shall be put back.
+    /// A pending rollback of all disks.
     rollback: Option<Rollback>,
-    /// How long after one another disks are copied for that.
-    apart_ms: u64,
+    /// The interval between the disk copies taken for a rollback.
+    copy_interval_ms: u64,
     corrupt_disk: Option<CorruptDisk>,
     election: Election,
-    look_closer: Instant,
+    next_status_poll: Instant,
     faults: u64,
 }
 
-struct Lasting {
-    ends: Instant,
-    what: What,
+struct ActiveSimFault {
+    ends_at: Instant,
+    effect: NemesisEffect,
 }
 
 #[derive(Clone)]
-enum What {
-    Weather(Vec<Link>, Weather),
-    Cut(Vec<Link>),
-    /// A cut that is on or off, and changes its state until the moment given.
-    Flapping(Vec<Link>, bool, Instant),
+enum NemesisEffect {
+    Degraded(Vec<DirectedLink>, LinkConditions),
+    Cut(Vec<DirectedLink>),
+    /// A cut that toggles until the given time. The flag is true while the links are cut.
+    Flapping(Vec<DirectedLink>, bool, Instant),
     Paused(NodeId),
     Down(NodeId),
     SlowDisk(NodeId),
     FullDisk(NodeId),
     /// A node that gets no newer views.
-    Behind(NodeId),
-    /// A node that loses power at the end of this.
-    Doomed(NodeId),
+    StaleView(NodeId),
+    /// A node that loses power when this fault ends.
+    PendingCrash(NodeId),
     /// The voters of the membership log have no majority.
     NoMajority,
-    /// Whoever proposes a change may never hear what came of it.
-    LostAnswers,
+    /// The response to a membership proposal may be lost.
+    LostResponses,
 }
 
 impl Nemesis {
-    /// Of these kinds, at most so far apart.
-    pub fn new(mut chance: SeededRng, kinds: Vec<Kind>, pause_ms: u64, clients: u32) -> Self {
-        let longest = chance.of(&[0, 1, 2, 5]);
-        let fair = Weather {
+    /// Creates a nemesis that injects faults of the given kinds at most `pause_ms` apart.
+    pub fn new(mut rng: SeededRng, kinds: Vec<SimFaultKind>, pause_ms: u64, clients: u32) -> Self {
+        let longest = rng.choose(&[0, 1, 2, 5]);
+        let baseline = LinkConditions {
             delay: (Duration::ZERO, Duration::from_millis(longest)),
-            ..Weather::default()
+            ..LinkConditions::default()
         };
         Nemesis {
-            chance,
+            rng,
             kinds,
             pause_ms,
             clients,
-            fair,
-            lasting: Vec::new(),
+            baseline,
+            active: Vec::new(),
             copies: BTreeMap::new(),
             rollback: None,
-            apart_ms: 0,
+            copy_interval_ms: 0,
             corrupt_disk: None,
             election: Election::default(),
-            look_closer: Instant::now(),
+            next_status_poll: Instant::now(),
             faults: 0,
         }
     }
 
-    /// All nodes start, on fair links.
-    pub async fn begin(&mut self, world: &RefCell<World>) {
+    /// Starts all nodes on healthy links.
+    pub async fn begin(&mut self, world: &RefCell<SimWorld>) {
         self.set_links(&mut world.borrow_mut());
         let nodes = world.borrow().cluster.nodes();
         for node in nodes {
@@ -127,17 +128,17 @@ impl Nemesis {
         }
     }
 
-    /// Makes faults happen until that moment.
-    pub async fn run(&mut self, world: &RefCell<World>, until: Instant) {
+    /// Injects faults until the given time.
+    pub async fn run(&mut self, world: &RefCell<SimWorld>, until: Instant) {
         let mut next = self.next_fault();
         while Instant::now() < until {
-            let soon = (Instant::now() + LOOK_EVERY).min(next).min(until);
-            let risen = world.borrow().cluster.risen.clone();
+            let wake_at = (Instant::now() + POLL_INTERVAL).min(next).min(until);
+            let node_ready = world.borrow().cluster.node_ready.clone();
             tokio::select! { biased;
-                () = risen.notified() => self.look_closer = Instant::now(),
-                () = tokio::time::sleep_until(soon) => {}
+                () = node_ready.notified() => self.next_status_poll = Instant::now(),
+                () = tokio::time::sleep_until(wake_at) => {}
             }
-            self.tend(world).await;
+            self.tick(world).await;
             if Instant::now() >= next {
                 self.inject(world).await;
                 next = self.next_fault();
@@ -145,20 +146,20 @@ impl Nemesis {
         }
     }
 
-    /// All faults end: links carry, disks have room, every node runs.
-    pub async fn end(&mut self, world: &RefCell<World>) {
-        world.borrow_mut().recorder.say("all faults end");
+    /// Heals all links and disks and starts every node.
+    pub async fn end(&mut self, world: &RefCell<SimWorld>) {
+        world.borrow_mut().recorder.log("healing all faults");
         self.kinds.clear();
         self.rollback = None;
-        for lasting in &mut self.lasting {
-            lasting.ends = Instant::now();
-            if let What::Flapping(_, _, until) = &mut lasting.what {
+        for active in &mut self.active {
+            active.ends_at = Instant::now();
+            if let NemesisEffect::Flapping(_, _, until) = &mut active.effect {
                 *until = Instant::now();
             }
         }
-        self.tend(world).await;
-        self.mend_the_log(&mut world.borrow_mut());
-        self.fair = Weather::default();
+        self.tick(world).await;
+        self.heal_log(&mut world.borrow_mut());
+        self.baseline = LinkConditions::default();
         self.set_links(&mut world.borrow_mut());
         let nodes = world.borrow().cluster.nodes();
         for node in nodes {
@@ -166,87 +167,95 @@ impl Nemesis {
         }
     }
 
-    /// Ends what is over, and starts nodes again whose disk has broken: one may break late.
-    pub async fn tend(&mut self, world: &RefCell<World>) {
-        self.look_after_disks(&mut world.borrow_mut());
+    /// Ends expired faults and restarts nodes whose disk has failed, which may happen long after
+    /// the fault was armed.
+    pub async fn tick(&mut self, world: &RefCell<SimWorld>) {
+        self.check_disks(&mut world.borrow_mut());
         self.check_corrupt_disk(&mut world.borrow_mut());
-        self.go_on_with_rollback(&mut world.borrow_mut());
-        self.end_what_is_over(world).await;
-        self.look_after_the_log(&mut world.borrow_mut());
+        self.advance_rollback(&mut world.borrow_mut());
+        self.end_expired_faults(world).await;
+        self.maintain_log(&mut world.borrow_mut());
     }
 
-    /// Whether a disk has broken since the last look: then its node ends by itself.
-    fn look_after_disks(&mut self, world: &mut World) {
+    /// Stops nodes whose disk has failed since the last check, and tracks the progress of recovery.
+    fn check_disks(&mut self, world: &mut SimWorld) {
         for node in world.cluster.up() {
-            let running = world.cluster.node(node).expect("it is up");
-            let Err(error) = running.disk().takes_writes() else { continue };
+            let running = world.cluster.node(node).expect("the node is up");
+            let Err(error) = running.disk().check_writable() else { continue };
             if !world.cluster.is_member(node) {
-                world.recorder.say(format_args!("{node} ends: {error}"));
-                world.cluster.end(node); // it was told that it is a member no longer
+                world.recorder.log(format_args!("{node} exits: {error}"));
+                world.cluster.end(node); // the node has learned that it was removed
                 continue;
             }
             if world.cluster.machine(node).faults.broken().is_none() {
-                world.breaks(format!("{node} gave up its storage without a fault: {error}"));
+                world.report_violation(format!(
+                    "storage of {node} failed although no fault was injected: {error}"
+                ));
             }
-            world.recorder.say(format_args!("{node} ends: {error}"));
+            world.recorder.log(format_args!("{node} exits: {error}"));
             self.power_loss(world, node);
-            self.comes_back(node, 5000);
+            self.schedule_restart(node, 5000);
         }
-        if self.look_closer > Instant::now() {
-            return; // asking nodes for their status is dear
+        if self.next_status_poll > Instant::now() {
+            return; // status queries are expensive
         }
         world.accept_losses();
-        self.look_closer = Instant::now() + LOOK_CLOSER_EVERY;
-        let World { cluster, forgetful, damaged, .. } = world;
-        let mut risen = Vec::new();
-        forgetful.retain(|node, _| !cluster.is_gone(*node));
-        damaged.retain(|(node, _)| !cluster.is_gone(*node));
-        forgetful.retain(|node, has_risen| {
+        self.next_status_poll = Instant::now() + STATUS_POLL_INTERVAL;
+        let SimWorld { cluster, recovering, damaged, .. } = world;
+        let mut newly_serving = Vec::new();
+        recovering.retain(|node, _| !cluster.is_removed(*node));
+        damaged.retain(|(node, _)| !cluster.is_removed(*node));
+        recovering.retain(|node, is_serving| {
             let Some(status) = cluster.status(*node) else { return true };
-            if status.rising.is_empty() && !*has_risen {
-                *has_risen = true;
-                risen.push(*node);
+            if status.starting_reason.is_empty() && !*is_serving {
+                *is_serving = true;
+                newly_serving.push(*node);
             }
-            // it may find out late, from whom it could not reach before
+            // The node may detect its data loss late, from a peer that was unreachable before.
             let is_recovered = cluster.node(*node).is_some_and(|node| node.is_recovered());
-            !status.rising.is_empty() || status.partitions_in_doubt > 0 || !is_recovered
+            !status.starting_reason.is_empty() || status.unverified_partitions > 0 || !is_recovered
         });
         damaged.retain(|(node, row)| {
             let store = &cluster.machine(*node).store;
-            let set_aside = durable_copies::all_rows(store, Space::Quarantine);
-            is_unread(store, row) || set_aside.iter().any(|(at, _)| at == row)
+            let quarantined = durable_copies::all_rows(store, Keyspace::Quarantine);
+            has_undetected_damage(store, row) || quarantined.iter().any(|(at, _)| at == row)
         });
-        self.switch_off_who_has_gone(world);
-        for node in risen {
-            self.risen(world, node);
+        self.shut_down_removed_nodes(world);
+        for node in newly_serving {
+            self.on_node_serving(world, node);
         }
     }
 
-    /// A node that has lost its memory serves again, and knows next to nothing. That is the moment to cut it off from those
-    /// who know, and to let clients ask it.
-    fn risen(&mut self, world: &mut World, node: NodeId) {
-        if self.kinds.is_empty() || !self.chance.happens(800) {
+    /// Handles a node that starts serving again after data loss. It has almost no data, so this is
+    /// the best time to partition it from its peers and direct clients to it.
+    fn on_node_serving(&mut self, world: &mut SimWorld, node: NodeId) {
+        if self.kinds.is_empty() || !self.rng.happens(800) {
             return;
         }
-        world.newcomer = Some(node);
+        world.restarted_node = Some(node);
         let others: Vec<NodeId> =
             world.cluster.nodes().into_iter().filter(|other| *other != node).collect();
-        self.lasts_a_while(What::Cut(pairs(&[node], &others)));
-        self.happened(world, Kind::Isolated, &format!("{node} has just risen and is alone"));
+        self.activate_randomly(NemesisEffect::Cut(pairs(&[node], &others)));
+        self.record_fault(
+            world,
+            SimFaultKind::Isolated,
+            &format!("{node} has just started serving and is isolated"),
+        );
     }
 
     fn next_fault(&mut self) -> Instant {
-        Instant::now() + Duration::from_millis(self.chance.between(100, self.pause_ms))
+        Instant::now() + Duration::from_millis(self.rng.between(100, self.pause_ms))
     }
 
-    async fn inject(&mut self, world: &RefCell<World>) {
+    async fn inject(&mut self, world: &RefCell<SimWorld>) {
         if self.kinds.is_empty() {
             return;
         }
-        let kind = self.chance.of(&self.kinds);
+        let kind = self.rng.choose(&self.kinds);
         let nodes = world.borrow().cluster.nodes();
-        let node = self.chance.of(&nodes);
-        if world.borrow().cluster.is_starting(node) || world.borrow().spoken_for.contains(&node) {
+        let node = self.rng.choose(&nodes);
+        if world.borrow().cluster.is_starting(node) || world.borrow().reserved_nodes.contains(&node)
+        {
             return;
         }
         self.faults += 1;
@@ -255,272 +264,292 @@ impl Nemesis {
             self.copies.insert(node, copy);
         }
         match kind {
-            Kind::Stop => return self.stop(world, node).await,
-            Kind::Twin => return self.start_twin(world, node).await,
+            SimFaultKind::Stop => return self.stop(world, node).await,
+            SimFaultKind::Twin => return self.start_twin(world, node).await,
             _ => {}
         }
         let world = &mut world.borrow_mut();
-        let said = match kind {
-            Kind::Delay | Kind::Reordering | Kind::Loss | Kind::Duplication => {
-                Some(self.storm(world, kind))
-            }
-            Kind::Halves | Kind::Isolated | Kind::OneWay | Kind::Bridge | Kind::Majorities => {
-                Some(self.cut(world, kind))
-            }
-            Kind::Flapping => Some(self.flap(world)),
-            Kind::Pause => {
-                let seconds = self.chance.of(&[1, 1, 2, 3, 6, 12, 30, 120]);
+        let description = match kind {
+            SimFaultKind::Delay
+            | SimFaultKind::Reordering
+            | SimFaultKind::Loss
+            | SimFaultKind::Duplication => Some(self.degrade_links(world, kind)),
+            SimFaultKind::Halves
+            | SimFaultKind::Isolated
+            | SimFaultKind::OneWay
+            | SimFaultKind::Bridge
+            | SimFaultKind::Majorities => Some(self.cut(world, kind)),
+            SimFaultKind::Flapping => Some(self.flap(world)),
+            SimFaultKind::Pause => {
+                let seconds = self.rng.choose(&[1, 1, 2, 3, 6, 12, 30, 120]);
                 world.cluster.network.pause(node);
-                self.lasts(seconds * 1000, What::Paused(node));
-                Some(format!("{node} stands still for {seconds} s"))
+                self.activate(seconds * 1000, NemesisEffect::Paused(node));
+                Some(format!("{node} is paused for {seconds} s"))
             }
-            Kind::Crash => world.cluster.is_up(node).then(|| {
+            SimFaultKind::Crash => world.cluster.is_up(node).then(|| {
                 self.power_loss(world, node);
-                self.comes_back(node, 8000);
+                self.schedule_restart(node, 8000);
                 format!("{node} loses power")
             }),
-            Kind::Blackout => {
+            SimFaultKind::Blackout => {
                 for node in world.cluster.up() {
                     self.power_loss(world, node);
-                    self.comes_back(node, 3000);
+                    self.schedule_restart(node, 3000);
                 }
-                Some("all lose power".to_owned())
+                Some("all nodes lose power".to_owned())
             }
-            Kind::Wipe | Kind::LostTail | Kind::OldCopy | Kind::Damage => {
-                self.destroy(world, kind, node)
-            }
-            Kind::Corruption => self.corrupt_file(world, node),
-            Kind::Restored => self.restore_one(world, node),
-            Kind::Rollback => self.begin_rollback(world),
-            Kind::Clock => Some(self.clock(world, node)),
-            Kind::SlowDisk => {
-                let millis = self.chance.of(&[20, 60, 150, 500, 2000]);
+            SimFaultKind::Wipe
+            | SimFaultKind::LostTail
+            | SimFaultKind::OldCopy
+            | SimFaultKind::Damage => self.destroy(world, kind, node),
+            SimFaultKind::Corruption => self.corrupt_file(world, node),
+            SimFaultKind::Restored => self.restore_one(world, node),
+            SimFaultKind::Rollback => self.begin_rollback(world),
+            SimFaultKind::Clock => Some(self.clock(world, node)),
+            SimFaultKind::SlowDisk => {
+                let millis = self.rng.choose(&[20, 60, 150, 500, 2000]);
                 world.cluster.machine(node).pace.set(Duration::from_millis(millis));
-                self.lasts_a_while(What::SlowDisk(node));
-                Some(format!("a sync of {node} takes {millis} ms"))
+                self.activate_randomly(NemesisEffect::SlowDisk(node));
+                Some(format!("fsync on {node} takes {millis} ms"))
             }
-            Kind::FullDisk => {
-                world.cluster.machine(node).store.set_room(room(self.chance.below(2000)));
-                self.lasts_a_while(What::FullDisk(node));
+            SimFaultKind::FullDisk => {
+                world.cluster.machine(node).store.set_capacity(disk_space(self.rng.below(2000)));
+                self.activate_randomly(NemesisEffect::FullDisk(node));
                 Some(format!("the disk of {node} is full"))
             }
-            Kind::BrokenDisk => {
-                let deed = self.chance.of(&[Deed::Write, Deed::Sync]);
-                world.cluster.machine(node).faults.fail_next(deed);
-                Some(format!("the next {deed} of {node} fails"))
+            SimFaultKind::BrokenDisk => {
+                let operation = self.rng.choose(&[StoreOperation::Write, StoreOperation::Sync]);
+                world.cluster.machine(node).faults.fail_next(operation);
+                Some(format!("the next {operation} of {node} fails"))
             }
-            Kind::Ring => self.trouble_the_ring(world),
-            Kind::Stop | Kind::Twin => unreachable!("done above"),
-            Kind::Backup => unreachable!("backups have a client of their own"),
+            SimFaultKind::Ring => self.inject_ring_fault(world),
+            SimFaultKind::Stop | SimFaultKind::Twin => unreachable!("handled above"),
+            SimFaultKind::Backup => unreachable!("backups have their own client"),
         };
-        if let Some(said) = said {
-            self.happened(world, kind, &said);
+        if let Some(description) = description {
+            self.record_fault(world, kind, &description);
         }
     }
 
-    fn happened(&mut self, world: &mut World, kind: Kind, said: &str) {
-        *world.figures.faults.entry(kind).or_default() += 1;
-        world.recorder.say(format_args!("FAULT {kind}: {said}"));
+    fn record_fault(&mut self, world: &mut SimWorld, kind: SimFaultKind, description: &str) {
+        *world.stats.faults.entry(kind).or_default() += 1;
+        world.recorder.log(format_args!("FAULT {kind}: {description}"));
         self.set_links(world);
     }
 
-    fn lasts(&mut self, millis: u64, what: What) {
-        self.lasting.push(Lasting { ends: Instant::now() + Duration::from_millis(millis), what });
+    fn activate(&mut self, millis: u64, effect: NemesisEffect) {
+        self.active.push(ActiveSimFault {
+            ends_at: Instant::now() + Duration::from_millis(millis),
+            effect,
+        });
     }
 
-    fn lasts_a_while(&mut self, what: What) {
-        let millis = self.chance.of(&[300, 1000, 2500, 5000, 12_000]);
-        let millis = self.chance.between(millis / 2, millis);
-        self.lasts(millis, what);
+    fn activate_randomly(&mut self, effect: NemesisEffect) {
+        let millis = self.rng.choose(&[300, 1000, 2500, 5000, 12_000]);
+        let millis = self.rng.between(millis / 2, millis);
+        self.activate(millis, effect);
     }
 
-    fn comes_back(&mut self, node: NodeId, longest_ms: u64) {
-        let longest_ms = self.chance.of(&[50, 600, longest_ms]);
-        let millis = self.chance.between(1, longest_ms);
-        self.lasts(millis, What::Down(node));
+    fn schedule_restart(&mut self, node: NodeId, longest_ms: u64) {
+        let longest_ms = self.rng.choose(&[50, 600, longest_ms]);
+        let millis = self.rng.between(1, longest_ms);
+        self.activate(millis, NemesisEffect::Down(node));
     }
 
-    /// In one case of three nothing of what was not synced is spared, in the others some of it.
-    fn power_loss(&mut self, world: &mut World, node: NodeId) {
-        let spared = self.chance.of(&[0, 1, 3]);
-        world.cluster.crash(node, spared);
-        world.excuse_what_is_gone();
+    /// Cuts a node's power. In one of three cases all unsynced batches are lost; otherwise some
+    /// survive.
+    fn power_loss(&mut self, world: &mut SimWorld, node: NodeId) {
+        let surviving_batches = self.rng.choose(&[0, 1, 3]);
+        world.cluster.crash(node, surviving_batches);
+        world.exempt_lost_writes();
     }
 
-    async fn stop(&mut self, world: &RefCell<World>, node: NodeId) {
+    async fn stop(&mut self, world: &RefCell<SimWorld>, node: NodeId) {
         let running = world.borrow().cluster.node(node);
         let Some(running) = running else { return };
         let stopped = tokio::time::timeout(Duration::from_secs(5), running.stop()).await;
         let world = &mut world.borrow_mut();
-        self.happened(world, Kind::Stop, &format!("{node} is stopped"));
+        self.record_fault(world, SimFaultKind::Stop, &format!("{node} is stopped"));
         match stopped {
             Ok(Ok(())) => world.cluster.end(node),
-            Ok(Err(_)) | Err(_) => self.power_loss(world, node), // whoever stops it waits no longer
+            // clean shutdown failed or timed out
+            Ok(Err(_)) | Err(_) => self.power_loss(world, node),
         }
-        self.comes_back(node, 6000);
+        self.schedule_restart(node, 6000);
     }
 
-    fn storm(&mut self, world: &World, kind: Kind) -> String {
+    fn degrade_links(&mut self, world: &SimWorld, kind: SimFaultKind) -> String {
         let millis = |from, to| (Duration::from_millis(from), Duration::from_millis(to));
-        let weather = match kind {
-            Kind::Delay => {
-                let delay = self.chance.of(&[5, 20, 120, 400, 1500]);
-                Weather { delay: millis(delay, delay), ..Weather::default() }
+        let conditions = match kind {
+            SimFaultKind::Delay => {
+                let delay = self.rng.choose(&[5, 20, 120, 400, 1500]);
+                LinkConditions { delay: millis(delay, delay), ..LinkConditions::default() }
             }
-            Kind::Reordering => {
-                let longest = self.chance.of(&[10, 50, 300, 2000]);
-                Weather { delay: millis(0, longest), ..Weather::default() }
+            SimFaultKind::Reordering => {
+                let longest = self.rng.choose(&[10, 50, 300, 2000]);
+                LinkConditions { delay: millis(0, longest), ..LinkConditions::default() }
             }
-            Kind::Loss => {
-                Weather { lost: self.chance.of(&[20, 100, 300, 600]), ..Weather::default() }
-            }
-            _ => Weather { doubled: self.chance.of(&[100, 500, 1000]), ..Weather::default() },
+            SimFaultKind::Loss => LinkConditions {
+                lost: self.rng.choose(&[20, 100, 300, 600]),
+                ..LinkConditions::default()
+            },
+            _ => LinkConditions {
+                duplicated: self.rng.choose(&[100, 500, 1000]),
+                ..LinkConditions::default()
+            },
         };
         let all = self.all_links(world);
-        let share = self.chance.of(&[100, 400, 1000]);
-        let links: Vec<Link> = all.into_iter().filter(|_| self.chance.happens(share)).collect();
-        let said = format!("{} links: {weather:?}", links.len());
-        self.lasts_a_while(What::Weather(links, weather));
-        said
+        let per_mille = self.rng.choose(&[100, 400, 1000]);
+        let links: Vec<DirectedLink> =
+            all.into_iter().filter(|_| self.rng.happens(per_mille)).collect();
+        let description = format!("{} links: {conditions:?}", links.len());
+        self.activate_randomly(NemesisEffect::Degraded(links, conditions));
+        description
     }
 
-    fn cut(&mut self, world: &World, kind: Kind) -> String {
-        let (links, said) = self.shape(world, kind);
-        self.lasts_a_while(What::Cut(links));
-        said
+    fn cut(&mut self, world: &SimWorld, kind: SimFaultKind) -> String {
+        let (links, description) = self.shape(world, kind);
+        self.activate_randomly(NemesisEffect::Cut(links));
+        description
     }
 
-    fn flap(&mut self, world: &World) -> String {
-        let kind = self.chance.of(&[Kind::Halves, Kind::Isolated, Kind::OneWay]);
-        let (links, said) = self.shape(world, kind);
-        let until = Instant::now() + Duration::from_millis(self.chance.between(1000, 9000));
-        let ends = Instant::now() + Duration::from_millis(self.chance.between(20, 700));
-        self.lasting.push(Lasting { ends, what: What::Flapping(links, true, until) });
-        format!("{said}, on and off")
+    fn flap(&mut self, world: &SimWorld) -> String {
+        let kind =
+            self.rng.choose(&[SimFaultKind::Halves, SimFaultKind::Isolated, SimFaultKind::OneWay]);
+        let (links, description) = self.shape(world, kind);
+        let until = Instant::now() + Duration::from_millis(self.rng.between(1000, 9000));
+        let ends_at = Instant::now() + Duration::from_millis(self.rng.between(20, 700));
+        self.active
+            .push(ActiveSimFault { ends_at, effect: NemesisEffect::Flapping(links, true, until) });
+        format!("{description}, flapping")
     }
 
-    fn clock(&mut self, world: &World, node: NodeId) -> String {
+    fn clock(&mut self, world: &SimWorld, node: NodeId) -> String {
         let clock = &world.cluster.machine(node).clock;
-        if self.chance.happens(500) {
-            let ppm = self.chance.of(&[-100_000, -200, 200, 100_000]);
+        if self.rng.happens(500) {
+            let ppm = self.rng.choose(&[-100_000, -200, 200, 100_000]);
             clock.drift(ppm);
             return format!("the clock of {node} drifts by {ppm} ppm");
         }
         let hour_ms = 3_600_000;
-        let by = self.chance.of(&[-hour_ms, hour_ms, 24 * hour_ms]);
-        clock.jump(by);
-        format!("the clock of {node} jumps by {by} ms")
+        let offset_ms = self.rng.choose(&[-hour_ms, hour_ms, 24 * hour_ms]);
+        clock.jump(offset_ms);
+        format!("the clock of {node} jumps by {offset_ms} ms")
     }
 
-    async fn end_what_is_over(&mut self, world: &RefCell<World>) {
+    async fn end_expired_faults(&mut self, world: &RefCell<SimWorld>) {
         let now = Instant::now();
-        let (over, lasting) = std::mem::take(&mut self.lasting)
+        let (expired, active) = std::mem::take(&mut self.active)
             .into_iter()
-            .partition::<Vec<_>, _>(|lasting| lasting.ends <= now);
-        self.lasting = lasting;
-        for Lasting { what, .. } in over {
-            self.end_one(world, what).await;
+            .partition::<Vec<_>, _>(|active| active.ends_at <= now);
+        self.active = active;
+        for ActiveSimFault { effect, .. } in expired {
+            self.end_one(world, effect).await;
         }
     }
 
-    async fn end_one(&mut self, world: &RefCell<World>, what: What) {
-        match what {
-            What::Weather(..) => {}
-            What::Cut(_) => world.borrow_mut().newcomer = None,
-            What::Flapping(links, on, until) if Instant::now() < until => {
-                let ends = Instant::now() + Duration::from_millis(self.chance.between(20, 700));
-                self.lasting.push(Lasting { ends, what: What::Flapping(links, !on, until) });
+    async fn end_one(&mut self, world: &RefCell<SimWorld>, effect: NemesisEffect) {
+        match effect {
+            NemesisEffect::Degraded(..) => {}
+            NemesisEffect::Cut(_) => world.borrow_mut().restarted_node = None,
+            NemesisEffect::Flapping(links, on, until) if Instant::now() < until => {
+                let ends_at = Instant::now() + Duration::from_millis(self.rng.between(20, 700));
+                self.active.push(ActiveSimFault {
+                    ends_at,
+                    effect: NemesisEffect::Flapping(links, !on, until),
+                });
             }
-            What::Flapping(..) => {}
-            What::Paused(node) => {
+            NemesisEffect::Flapping(..) => {}
+            NemesisEffect::Paused(node) => {
                 let world = world.borrow();
-                let still = |lasting: &Lasting| matches!(lasting.what, What::Paused(other) if other == node);
-                if !self.lasting.iter().any(still) {
-                    world.cluster.network.wake(node);
+                let is_same_fault = |active: &ActiveSimFault| matches!(active.effect, NemesisEffect::Paused(other) if other == node);
+                if !self.active.iter().any(is_same_fault) {
+                    world.cluster.network.resume(node);
                 }
             }
-            What::Down(node) => {
-                let still =
-                    |lasting: &Lasting| matches!(lasting.what, What::Down(other) if other == node);
+            NemesisEffect::Down(node) => {
+                let is_same_fault = |active: &ActiveSimFault| matches!(active.effect, NemesisEffect::Down(other) if other == node);
                 let up = world.borrow().cluster.is_up(node);
-                if !up && !self.lasting.iter().any(still) {
+                if !up && !self.active.iter().any(is_same_fault) {
                     boot(world, node).await;
                 }
                 return;
             }
-            What::SlowDisk(node) => world.borrow().cluster.machine(node).pace.set(SYNC),
-            What::FullDisk(node) => {
-                world.borrow().cluster.machine(node).store.set_room(room(DISK_BYTES));
+            NemesisEffect::SlowDisk(node) => {
+                world.borrow().cluster.machine(node).pace.set(SYNC_LATENCY)
             }
-            What::Behind(_) => {}
-            What::Doomed(node) => {
+            NemesisEffect::FullDisk(node) => {
+                world.borrow().cluster.machine(node).store.set_capacity(disk_space(DISK_BYTES));
+            }
+            NemesisEffect::StaleView(_) => {}
+            NemesisEffect::PendingCrash(node) => {
                 let world = &mut world.borrow_mut();
-                if !world.cluster.is_gone(node) && world.cluster.is_up(node) {
-                    world.recorder.say(format_args!("{node} loses power"));
+                if !world.cluster.is_removed(node) && world.cluster.is_up(node) {
+                    world.recorder.log(format_args!("{node} loses power"));
                     self.power_loss(world, node);
-                    self.lasts(50, What::Down(node));
-                    self.lasts(2000, What::Behind(node));
+                    self.activate(50, NemesisEffect::Down(node));
+                    self.activate(2000, NemesisEffect::StaleView(node));
                 }
             }
-            What::NoMajority => {} // see `look_after_the_log`
-            What::LostAnswers => world.borrow().cluster.log.lose_answers(0),
+            NemesisEffect::NoMajority => {} // see `maintain_log`
+            NemesisEffect::LostResponses => world.borrow().cluster.log.set_reply_loss(0),
         }
         self.set_links(&mut world.borrow_mut());
     }
 
-    fn all_links(&self, world: &World) -> Vec<Link> {
+    fn all_links(&self, world: &SimWorld) -> Vec<DirectedLink> {
         let nodes = world.cluster.nodes();
         let clients = (0..self.clients).map(|number| NodeId(CLIENTS_FROM + number));
         let all: Vec<NodeId> = nodes.iter().copied().chain(clients).collect();
         let is_node = |id: NodeId| nodes.contains(&id);
-        let near =
+        let links_from =
             |from: NodeId| all.iter().map(move |to| (from, *to)).filter(|(from, to)| from != to);
-        let links = all.iter().flat_map(|from| near(*from));
+        let links = all.iter().flat_map(|from| links_from(*from));
         links.filter(|(from, to)| is_node(*from) || is_node(*to)).collect()
     }
 
-    /// Makes the links what all that lasts makes of them together.
-    fn set_links(&self, world: &mut World) {
+    /// Sets the state of all links to the combined effect of the active faults.
+    fn set_links(&self, world: &mut SimWorld) {
         let network = &world.cluster.network;
-        let mut weather: BTreeMap<Link, Weather> =
-            self.all_links(world).into_iter().map(|link| (link, self.fair)).collect();
-        network.mend_all();
-        let behind = self.lasting.iter().filter_map(|lasting| match lasting.what {
-            What::Behind(node) => Some(node),
+        let mut conditions: BTreeMap<DirectedLink, LinkConditions> =
+            self.all_links(world).into_iter().map(|link| (link, self.baseline)).collect();
+        network.heal_all();
+        let behind = self.active.iter().filter_map(|active| match active.effect {
+            NemesisEffect::StaleView(node) => Some(node),
             _ => None,
         });
-        network.keep_behind(behind.collect());
-        for lasting in &self.lasting {
-            match &lasting.what {
-                What::Weather(links, storm) => {
+        network.block_view_queries(behind.collect());
+        for active in &self.active {
+            match &active.effect {
+                NemesisEffect::Degraded(links, degraded) => {
                     for link in links {
-                        let on = weather.entry(*link).or_default();
-                        on.delay.0 = on.delay.0.max(storm.delay.0);
-                        on.delay.1 = on.delay.1.max(storm.delay.1);
-                        on.lost = on.lost.max(storm.lost);
-                        on.doubled = on.doubled.max(storm.doubled);
+                        let combined = conditions.entry(*link).or_default();
+                        combined.delay.0 = combined.delay.0.max(degraded.delay.0);
+                        combined.delay.1 = combined.delay.1.max(degraded.delay.1);
+                        combined.lost = combined.lost.max(degraded.lost);
+                        combined.duplicated = combined.duplicated.max(degraded.duplicated);
                     }
                 }
-                What::Cut(links) | What::Flapping(links, true, _) => {
+                NemesisEffect::Cut(links) | NemesisEffect::Flapping(links, true, _) => {
                     links.iter().for_each(|(from, to)| network.cut(*from, *to));
                 }
-                What::Flapping(_, false, _)
-                | What::Paused(_)
-                | What::Down(_)
-                | What::SlowDisk(_)
-                | What::FullDisk(_)
-                | What::Behind(_)
-                | What::Doomed(_)
-                | What::NoMajority
-                | What::LostAnswers => {}
+                NemesisEffect::Flapping(_, false, _)
+                | NemesisEffect::Paused(_)
+                | NemesisEffect::Down(_)
+                | NemesisEffect::SlowDisk(_)
+                | NemesisEffect::FullDisk(_)
+                | NemesisEffect::StaleView(_)
+                | NemesisEffect::PendingCrash(_)
+                | NemesisEffect::NoMajority
+                | NemesisEffect::LostResponses => {}
             }
         }
-        for ((from, to), weather) in weather {
-            network.set_weather(from, to, weather);
+        for ((from, to), conditions) in conditions {
+            network.set_conditions(from, to, conditions);
         }
     }
 }
 
-fn room(free_bytes: u64) -> Option<Room> {
-    Some(Room { free_bytes, total_bytes: DISK_BYTES })
+fn disk_space(free_bytes: u64) -> Option<DiskCapacity> {
+    Some(DiskCapacity { free_bytes, total_bytes: DISK_BYTES })
 }

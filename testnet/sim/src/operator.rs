@@ -1,83 +1,88 @@
-//! The operator of a run: whoever changes the ring while everything else goes on.
+//! The simulated operator, which changes the ring during a run.
 //!
-//! It invites nodes and starts them, lets members leave, replaces them, declares dead whom it has switched off, gives other
-//! weights and zones, wants more owners of each partition and fewer again, and changes its mind at any step. It asks any
-//! node over the network, as a tool would, and asks again when it hears nothing. One change after the other: the next one is planned when the last one is over, or was cancelled; only a
-//! death comes in between. In the end it sees to it that nothing is left half-done ([`Operator::tidy`]).
+//! It invites and starts nodes, decommissions and replaces members, removes nodes that it has shut
+//! down, changes weights, zones and the number of owners per partition, and may cancel at any step.
+//! Like the CLI, it sends its commands over the network to any node and retries if there is no
+//! response. A change is planned only after the previous one has finished or been canceled; only
+//! the removal of a dead node may interrupt it. At the end, [`Operator::finish_changes`] leaves no
+//! change incomplete.
 
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use atoll_node::storage::memory::MemoryStore;
-use atoll_ring::{Command, Epoch, Member, MemberState, NodeId, Plan, View, Wish};
+use atoll_ring::{
+    Epoch, Member, MemberState, MembershipCommand, NodeId, RebalancePlan, TopologyChange, View,
+};
 use atoll_transport::rng::SeededRng;
-use atoll_wire::{BucketId, Envelope, ErrorCode, Lane, Propose, Reply, Request, Role};
+use atoll_wire::{BucketId, Channel, Envelope, ErrorCode, ProposeRequest, Reply, Request, Role};
 use tokio::time::Instant;
 
 use crate::{
-    cluster::{COPIES, address_of},
+    cluster::{REPLICATION_FACTOR, node_address},
     durable_copies,
-    world::{World, boot},
+    world::{SimWorld, boot},
 };
 
-/// Most machines at a time.
+/// The maximum number of machines at any time.
 const MACHINES_MAX: usize = 8;
 
-/// Owners that a partition has beyond the copies of its keys, at most.
+/// The maximum number of owners per partition beyond the default replication factor.
 const SPARE_OWNERS_MAX: u8 = 2;
 
-/// Where machines may stand. In the beginning all stand in the first one.
+/// The available zones. All initial machines are in the first.
 const ZONES: [&str; 3] = ["z1", "z2", "z3"];
 
-/// How long an answer may take.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+/// The timeout for a response to a proposal.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often a proposal is made before the operator gives up.
-const TRIES: usize = 12;
+/// The number of attempts for each proposal.
+const MAX_ATTEMPTS: usize = 12;
 
-/// How long the operator waits for moves before it cancels them.
-const PATIENCE: Duration = Duration::from_secs(25);
+/// The time to wait for moves before considering canceling them.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// How often to look how far moves are.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The interval between checks of the progress of moves.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Whoever changes the ring.
+/// The client that changes the ring.
 pub struct Operator {
-    chance: SeededRng,
-    /// Its number on the network.
+    rng: SeededRng,
+    /// The operator's ID on the network.
     number: NodeId,
     /// The longest pause between two changes.
     pause_ms: u64,
     /// The id of the next machine.
     next: u32,
-    /// Every third change or so is one of replicas.
+    /// If true, about a third of the changes alter the number of owners per partition.
     is_wide: bool,
 }
 
-/// What came of a proposal.
-enum Heard {
+/// The outcome of a proposal.
+enum ProposalOutcome {
     Done,
-    /// It does not fit the ring as it is.
+    /// The command is not valid for the current view.
     Refused(String),
 }
 
 impl Operator {
-    /// For a cluster with machines up to this number; in a wide one a bucket has as many copies as partitions have owners.
+    /// Creates an operator for a cluster with node IDs up to `machines`. `is_wide` is true if a
+    /// bucket has as many replicas as partitions have owners.
     pub fn new(
-        chance: SeededRng,
+        rng: SeededRng,
         number: NodeId,
         pause_ms: u64,
         machines: u32,
         is_wide: bool,
     ) -> Self {
-        Operator { chance, number, pause_ms, next: machines + 1, is_wide }
+        Operator { rng, number, pause_ms, next: machines + 1, is_wide }
     }
 
-    /// Changes the ring until the run is over.
-    pub async fn run(&mut self, world: &RefCell<World>) {
+    /// Changes the ring until the run ends.
+    pub async fn run(&mut self, world: &RefCell<SimWorld>) {
         while !world.borrow().is_over {
-            let pause = match self.chance.below(3) {
+            let pause = match self.rng.below(3) {
                 0 => 0, // back to back
-                _ => self.chance.below(self.pause_ms),
+                _ => self.rng.below(self.pause_ms),
             };
             self.sleep(world, Duration::from_millis(pause + 1)).await;
             if !world.borrow().is_over {
@@ -86,28 +91,28 @@ impl Operator {
         }
     }
 
-    /// Ends what is half-done: waits until nothing moves, or cancels; and moves away what dead members still own. Comes
-    /// back when that is so, or when time is over.
-    pub async fn tidy(&mut self, world: &RefCell<World>, until: Instant) {
-        if self.chance.happens(300) {
-            self.propose(world, Command::Cancel).await;
+    /// Completes or cancels all moves and reassigns the partitions of dead members. Returns when
+    /// that is done or at the deadline.
+    pub async fn finish_changes(&mut self, world: &RefCell<SimWorld>, until: Instant) {
+        if self.rng.happens(300) {
+            self.propose(world, MembershipCommand::Cancel).await;
         }
         while Instant::now() < until {
-            self.bury(world).await;
+            self.remove_dead_nodes(world).await;
             let head = world.borrow().cluster.head();
             let has = |state| head.members().iter().any(|member| member.state == state);
-            let dead_own = || {
+            let dead_node_owns_data = || {
                 let dead =
                     |id: NodeId| head.member(id).is_some_and(|m| m.state == MemberState::Dead);
                 head.partitions().all().any(|at| head.owners(at).all().into_iter().any(dead))
             };
-            let is_unburied = head.members().iter().any(|member| {
-                world.borrow().cluster.is_gone(member.id) && member.state != MemberState::Dead
+            let has_undeclared_dead = head.members().iter().any(|member| {
+                world.borrow().cluster.is_removed(member.id) && member.state != MemberState::Dead
             });
-            match is_busy(&head) || is_unburied {
+            match is_busy(&head) || has_undeclared_dead {
                 true => {}
-                false if dead_own() => {
-                    self.wish(world, Wish::Rebalance).await;
+                false if dead_node_owns_data() => {
+                    self.plan_and_propose(world, TopologyChange::Rebalance).await;
                 }
                 false if !has(MemberState::Dead) && !has(MemberState::Leaving) => return,
                 false => {}
@@ -116,347 +121,396 @@ impl Operator {
         }
     }
 
-    /// Whoever was switched off for ever is declared dead, if that has not been done.
-    async fn bury(&mut self, world: &RefCell<World>) {
-        let (dead, left, joining) = {
+    /// Removes or replaces members that were shut down permanently and are not yet marked dead.
+    async fn remove_dead_nodes(&mut self, world: &RefCell<SimWorld>) {
+        let (dead, remaining, joining) = {
             let world = world.borrow();
             let head = world.cluster.head();
             let is_dead = |member: &&Member| {
-                world.cluster.is_gone(member.id) && member.state != MemberState::Dead
+                world.cluster.is_removed(member.id) && member.state != MemberState::Dead
             };
             let dead: Vec<NodeId> = head.members().iter().filter(is_dead).map(|m| m.id).collect();
-            let left = head.eligible().filter(|member| !is_dead(member)).count();
-            let waits = |member: &&Member| member.state == MemberState::Joining;
-            let joining: Vec<NodeId> = head.members().iter().filter(waits).map(|m| m.id).collect();
-            (dead, left, joining)
+            let remaining = head.eligible().filter(|member| !is_dead(member)).count();
+            let is_joining = |member: &&Member| member.state == MemberState::Joining;
+            let joining: Vec<NodeId> =
+                head.members().iter().filter(is_joining).map(|m| m.id).collect();
+            (dead, remaining, joining)
         };
         let replicas = world.borrow().cluster.head().replicas();
         for node in dead {
-            if left >= usize::from(replicas) {
-                self.wish(world, Wish::RemoveDead { node }).await;
-            } else if let Some(new) = self.newcomer(world, &joining).await {
-                self.wish(world, Wish::Replace { old: node, new, dead: true }).await;
+            if remaining >= usize::from(replicas) {
+                self.plan_and_propose(world, TopologyChange::RemoveDead { node }).await;
+            } else if let Some(new) = self.joining_node(world, &joining).await {
+                self.plan_and_propose(
+                    world,
+                    TopologyChange::Replace { old: node, new, dead: true },
+                )
+                .await;
             }
         }
     }
 
-    async fn change(&mut self, world: &RefCell<World>) {
-        self.bury(world).await;
+    async fn change(&mut self, world: &RefCell<SimWorld>) {
+        self.remove_dead_nodes(world).await;
         let (active, joining, machines, replicas) = {
             let world = world.borrow();
             let head = world.cluster.head();
-            if is_busy(&head) && !self.chance.happens(100) {
-                return; // of the last change something is left; now and then it asks all the same, and is refused
+            if is_busy(&head) && !self.rng.happens(100) {
+                return; // moves are pending; occasionally propose anyway, to test the rejection
             }
-            let of = |state| {
+            let members_in = |state| {
                 let members = head.members().iter().filter(move |member| member.state == state);
                 members.map(|member| member.id).collect::<Vec<NodeId>>()
             };
             let machines = world.cluster.nodes().len();
-            (of(MemberState::Active), of(MemberState::Joining), machines, head.replicas())
+            (
+                members_in(MemberState::Active),
+                members_in(MemberState::Joining),
+                machines,
+                head.replicas(),
+            )
         };
-        let one = self.chance.of(&active);
-        let room = machines < MACHINES_MAX;
+        let member_id = self.rng.choose(&active);
+        let has_capacity = machines < MACHINES_MAX;
         let can_spare = active.len() > usize::from(replicas);
         let others = self.other_replicas(active.len(), replicas);
-        let many = self.is_wide && self.chance.happens(350);
-        let wish = match if many { 12 } else { self.chance.below(14) } {
-            0..=2 if room || !joining.is_empty() => {
-                let Some(node) = self.newcomer(world, &joining).await else { return };
-                Wish::Join { node }
+        let changes_replicas = self.is_wide && self.rng.happens(350);
+        let topology_change = match if changes_replicas { 12 } else { self.rng.below(14) } {
+            0..=2 if has_capacity || !joining.is_empty() => {
+                let Some(node) = self.joining_node(world, &joining).await else { return };
+                TopologyChange::Join { node }
             }
-            3 | 4 if can_spare => Wish::Leave { node: one },
-            5 | 6 if room || !joining.is_empty() => {
-                let Some(new) = self.newcomer(world, &joining).await else { return };
-                let dead = self.chance.happens(400) && self.switch_off(world, one);
-                Wish::Replace { old: one, new, dead }
+            3 | 4 if can_spare => TopologyChange::Leave { node: member_id },
+            5 | 6 if has_capacity || !joining.is_empty() => {
+                let Some(new) = self.joining_node(world, &joining).await else { return };
+                let dead = self.rng.happens(400) && self.shut_down(world, member_id);
+                TopologyChange::Replace { old: member_id, new, dead }
             }
-            7 if can_spare && self.switch_off(world, one) => Wish::RemoveDead { node: one },
-            8 if room && self.chance.happens(500) => {
-                // two at once: the second waits until the first one's moves are over
-                let Some(first) = self.newcomer(world, &joining).await else { return };
-                self.newcomer(world, &[]).await;
-                Wish::Join { node: first }
+            7 if can_spare && self.shut_down(world, member_id) => {
+                TopologyChange::RemoveDead { node: member_id }
             }
-            9 if self.chance.happens(200) => Wish::Rebalance,
-            10 | 11 => Wish::Rezone { node: one, zone: self.chance.of(&ZONES).to_owned() },
-            12 | 13 if !others.is_empty() => Wish::Replicas { replicas: self.chance.of(&others) },
-            _ => Wish::Reweight { node: one, weight: self.chance.between(1, 3) as u32 },
+            8 if has_capacity && self.rng.happens(500) => {
+                // Register two nodes. The second waits until the moves of the first have finished.
+                let Some(first) = self.joining_node(world, &joining).await else { return };
+                self.joining_node(world, &[]).await;
+                TopologyChange::Join { node: first }
+            }
+            9 if self.rng.happens(200) => TopologyChange::Rebalance,
+            10 | 11 => {
+                TopologyChange::Rezone { node: member_id, zone: self.rng.choose(&ZONES).to_owned() }
+            }
+            12 | 13 if !others.is_empty() => {
+                TopologyChange::Replicas { replicas: self.rng.choose(&others) }
+            }
+            _ => {
+                TopologyChange::Reweight { node: member_id, weight: self.rng.between(1, 3) as u32 }
+            }
         };
-        if self.wish(world, wish).await {
-            self.see_it_through(world).await;
+        if self.plan_and_propose(world, topology_change).await {
+            self.follow_change(world).await;
         }
     }
 
-    /// How many owners partitions could have instead of so many.
+    /// Returns the valid numbers of owners per partition, other than the current one.
     fn other_replicas(&self, active: usize, now: u8) -> Vec<u8> {
         let possible = |replicas: &u8| *replicas != now && usize::from(*replicas) <= active;
-        (COPIES..=COPIES + SPARE_OWNERS_MAX).filter(possible).collect()
+        (REPLICATION_FACTOR..=REPLICATION_FACTOR + SPARE_OWNERS_MAX).filter(possible).collect()
     }
 
-    /// What becomes of a change that was accepted: it is finished, or cancelled, or somebody dies on the way.
-    async fn see_it_through(&mut self, world: &RefCell<World>) {
-        let fate = self.chance.below(10);
-        let step_ms = self.chance.of(&[0, 20, 60, 150, 400, 1200, 4000]);
-        let began = Instant::now();
-        match fate {
+    /// Follows an accepted change: waits for it to finish, cancels it, or kills a member during it.
+    async fn follow_change(&mut self, world: &RefCell<SimWorld>) {
+        let roll = self.rng.below(10);
+        let step_ms = self.rng.choose(&[0, 20, 60, 150, 400, 1200, 4000]);
+        let started_at = Instant::now();
+        match roll {
             0..=2 => {
                 self.wait(world, Duration::from_millis(step_ms)).await;
                 if self.busy(world) && !world.borrow().is_over {
-                    self.propose(world, Command::Cancel).await;
-                    if self.chance.happens(600) && !self.busy(world) {
-                        // the same moves again: what came of the first ones must not count
+                    self.propose(world, MembershipCommand::Cancel).await;
+                    if self.rng.happens(600) && !self.busy(world) {
+                        // Repeat the same moves. Progress from the canceled attempt must not count.
                         self.sleep(world, Duration::from_millis(step_ms)).await;
-                        self.wish(world, Wish::Rebalance).await;
-                        self.wait(world, PATIENCE).await;
+                        self.plan_and_propose(world, TopologyChange::Rebalance).await;
+                        self.wait(world, MOVE_TIMEOUT).await;
                     }
                 }
                 return;
             }
             3 => {
                 self.wait(world, Duration::from_millis(step_ms)).await;
-                self.somebody_dies(world).await;
+                self.kill_member(world).await;
             }
             _ => {}
         }
-        self.wait(world, PATIENCE).await;
-        while self.busy(world) && !world.borrow().is_over && began.elapsed() < 4 * PATIENCE {
-            if self.chance.happens(300) {
-                self.propose(world, Command::Cancel).await;
+        self.wait(world, MOVE_TIMEOUT).await;
+        while self.busy(world) && !world.borrow().is_over && started_at.elapsed() < 4 * MOVE_TIMEOUT
+        {
+            if self.rng.happens(300) {
+                self.propose(world, MembershipCommand::Cancel).await;
                 return;
             }
-            self.wait(world, PATIENCE / 4).await;
+            self.wait(world, MOVE_TIMEOUT / 4).await;
         }
     }
 
-    /// In the middle of moves a member dies, and is removed or replaced at once.
-    async fn somebody_dies(&mut self, world: &RefCell<World>) {
+    /// Kills a member during moves and immediately removes or replaces it.
+    async fn kill_member(&mut self, world: &RefCell<SimWorld>) {
         let candidates: Vec<NodeId> = {
             let head = world.borrow().cluster.head();
             let alive = |state| !matches!(state, MemberState::Dead | MemberState::Joining);
             let members = head.members().iter().filter(|member| alive(member.state));
             members.map(|member| member.id).collect()
         };
-        let one = self.chance.of(&candidates);
-        let (left, replicas) = {
+        let member_id = self.rng.choose(&candidates);
+        let (remaining, replicas) = {
             let head = world.borrow().cluster.head();
-            (head.eligible().filter(|member| member.id != one).count(), head.replicas())
+            (head.eligible().filter(|member| member.id != member_id).count(), head.replicas())
         };
-        if left < usize::from(replicas) || world.borrow().is_over || !self.switch_off(world, one) {
+        if remaining < usize::from(replicas)
+            || world.borrow().is_over
+            || !self.shut_down(world, member_id)
+        {
             return;
         }
-        self.bury(world).await;
+        self.remove_dead_nodes(world).await;
     }
 
-    /// A machine is switched off for ever, if the cluster can bear it.
-    fn switch_off(&mut self, world: &RefCell<World>, node: NodeId) -> bool {
+    /// Shuts a machine down permanently if the cluster can tolerate it. Returns true if it did.
+    fn shut_down(&mut self, world: &RefCell<SimWorld>, node: NodeId) -> bool {
         let world = &mut world.borrow_mut();
         let head = world.cluster.head();
-        let gone = |voter: &&NodeId| **voter == node || world.cluster.is_gone(**voter);
+        let gone = |voter: &&NodeId| **voter == node || world.cluster.is_removed(**voter);
         let majority_stays = 2 * head.voters().iter().filter(gone).count() < head.voters().len();
-        let alone = head.members().iter().filter(|member| world.cluster.is_gone(member.id)).count();
+        let already_removed =
+            head.members().iter().filter(|member| world.cluster.is_removed(member.id)).count();
         if !majority_stays
-            || alone > 0
-            || world.cluster.is_gone(node)
+            || already_removed > 0
+            || world.cluster.is_removed(node)
             || world.cluster.is_starting(node)
-            || !world.may_forget(node)
+            || !world.may_lose_data(node)
         {
             return false;
         }
-        if !durable_copies::allows(&world.cluster, &[(node, MemoryStore::new())])
-            || !durable_copies::others_hold(&world.cluster, node)
+        if !durable_copies::is_fault_safe(&world.cluster, &[(node, MemoryStore::new())])
+            || !durable_copies::other_owners_cover(&world.cluster, node)
         {
-            world.figures.forbidden += 1;
+            world.stats.skipped_faults += 1;
             return false;
         }
-        world.recorder.say(format_args!("{node} is switched off for ever"));
+        world.recorder.log(format_args!("{node} is shut down permanently"));
         world.cluster.remove_machine(node);
-        world.excuse_what_is_gone();
+        world.exempt_lost_writes();
         true
     }
 
-    /// A machine that has registered and owns nothing: one that is there, or a new one.
-    async fn newcomer(&mut self, world: &RefCell<World>, joining: &[NodeId]) -> Option<NodeId> {
+    /// Returns a registered node that owns nothing, starting a new one if there is none.
+    async fn joining_node(
+        &mut self,
+        world: &RefCell<SimWorld>,
+        joining: &[NodeId],
+    ) -> Option<NodeId> {
         if !joining.is_empty() {
-            let one = self.chance.of(joining);
-            return (!world.borrow().cluster.is_gone(one)).then_some(one);
+            let member_id = self.rng.choose(joining);
+            return (!world.borrow().cluster.is_removed(member_id)).then_some(member_id);
         }
         let node = NodeId(self.next);
         self.next += 1;
         let mut invitation = [0; 16];
-        invitation[..8].copy_from_slice(&self.chance.draw().to_be_bytes());
-        let invite = Command::Invite { invitation, node, expires_ms: u64::MAX };
-        let Some(Heard::Done) = self.propose(world, invite).await else { return None };
-        let zone = self.chance.of(&[ZONES[0], ZONES[0], ZONES[1], ZONES[2]]).to_owned();
-        let address = address_of(node);
-        let register = Command::Register { invitation, node, address, zone, weight: 1 };
-        let Some(Heard::Done) = self.propose(world, register).await else { return None };
+        invitation[..8].copy_from_slice(&self.rng.next_u64().to_be_bytes());
+        let invite = MembershipCommand::Invite { invitation, node, expires_ms: u64::MAX };
+        let Some(ProposalOutcome::Done) = self.propose(world, invite).await else { return None };
+        let zone = self.rng.choose(&[ZONES[0], ZONES[0], ZONES[1], ZONES[2]]).to_owned();
+        let address = node_address(node);
+        let register = MembershipCommand::Register { invitation, node, address, zone, weight: 1 };
+        let Some(ProposalOutcome::Done) = self.propose(world, register).await else { return None };
         world.borrow_mut().cluster.add_machine(node);
         boot(world, node).await;
         Some(node)
     }
 
-    /// Plans a wish, with the ring as some node knows it, and proposes it.
-    async fn wish(&mut self, world: &RefCell<World>, wish: Wish) -> bool {
+    /// Plans a topology change against a possibly stale view and proposes it.
+    async fn plan_and_propose(
+        &mut self,
+        world: &RefCell<SimWorld>,
+        plan_and_propose: TopologyChange,
+    ) -> bool {
         for _ in 0..3 {
-            let view = self.known(&world.borrow());
-            let plan = match Plan::of(&view, &wish) {
+            let view = self.planning_view(&world.borrow());
+            let plan = match RebalancePlan::new(&view, &plan_and_propose) {
                 Ok(plan) => plan,
-                Err(why) => {
-                    world.borrow_mut().recorder.say(format_args!("no plan for {wish:?}: {why}"));
+                Err(reason) => {
+                    world
+                        .borrow_mut()
+                        .recorder
+                        .log(format_args!("cannot plan {plan_and_propose:?}: {reason}"));
                     return false;
                 }
             };
             match self.propose(world, plan.command()).await {
-                Some(Heard::Done) => return true,
-                Some(Heard::Refused(_)) => {} // by a newer ring, perhaps: it plans anew
+                Some(ProposalOutcome::Done) => return true,
+                Some(ProposalOutcome::Refused(_)) => {} // the view may have been stale, so plan again
                 None => return false,
             }
         }
         false
     }
 
-    /// The ring as the operator was told: mostly the newest, sometimes what any node takes for it.
-    fn known(&mut self, world: &World) -> Arc<View> {
+    /// Returns the view to plan against: usually the latest, sometimes that of a random node.
+    fn planning_view(&mut self, world: &SimWorld) -> Arc<View> {
         let nodes = world.cluster.up();
-        let of_a_node = match nodes.is_empty() || self.chance.happens(850) {
+        let node_view = match nodes.is_empty() || self.rng.happens(850) {
             true => None,
-            false => world.cluster.node(self.chance.of(&nodes)).map(|node| node.view()),
+            false => world.cluster.node(self.rng.choose(&nodes)).map(|node| node.view()),
         };
-        of_a_node.unwrap_or_else(|| world.cluster.head())
+        node_view.unwrap_or_else(|| world.cluster.head())
     }
 
-    /// Proposes until somebody knows what came of it.
-    async fn propose(&mut self, world: &RefCell<World>, command: Command) -> Option<Heard> {
-        let word = word(&command);
-        let known = world.borrow().cluster.head().epoch();
-        for _ in 0..TRIES {
-            let Some(answer) = self.ask(world, &command).await else {
+    /// Proposes a command, retrying until its outcome is known or the attempts are exhausted.
+    async fn propose(
+        &mut self,
+        world: &RefCell<SimWorld>,
+        command: MembershipCommand,
+    ) -> Option<ProposalOutcome> {
+        let description = describe_command(&command);
+        let start_epoch = world.borrow().cluster.head().epoch();
+        for _ in 0..MAX_ATTEMPTS {
+            let Some(response) = self.send_to_leader(world, &command).await else {
                 self.sleep(world, Duration::from_millis(200)).await;
                 continue;
             };
-            let heard = match answer {
-                Reply::Proposed(_) => Some(Heard::Done),
+            let outcome = match response {
+                Reply::Proposed(_) => Some(ProposalOutcome::Done),
                 Reply::Failed(failure) if failure.code == ErrorCode::RingRejected => {
-                    // its first try may have been agreed on without a word
-                    let done = happened(&world.borrow(), known, &command);
-                    Some(if done { Heard::Done } else { Heard::Refused(failure.detail) })
+                    // An earlier attempt may have been committed although its response was lost.
+                    let done = is_committed(&world.borrow(), start_epoch, &command);
+                    Some(if done {
+                        ProposalOutcome::Done
+                    } else {
+                        ProposalOutcome::Refused(failure.detail)
+                    })
                 }
                 _ => None,
             };
-            let heard =
-                heard.or_else(|| happened(&world.borrow(), known, &command).then_some(Heard::Done));
-            if let Some(heard) = heard {
-                enter(&mut world.borrow_mut(), &word, &heard);
-                return Some(heard);
+            let outcome = outcome.or_else(|| {
+                is_committed(&world.borrow(), start_epoch, &command)
+                    .then_some(ProposalOutcome::Done)
+            });
+            if let Some(outcome) = outcome {
+                record_outcome(&mut world.borrow_mut(), &description, &outcome);
+                return Some(outcome);
             }
-            let can_wait = matches!(command, Command::Cancel | Command::Change { .. });
+            let can_wait =
+                matches!(command, MembershipCommand::Cancel | MembershipCommand::Change { .. });
             if world.borrow().is_over && !can_wait {
                 break;
             }
-            let pause = Duration::from_millis(self.chance.between(20, 600));
+            let pause = Duration::from_millis(self.rng.between(20, 600));
             tokio::time::sleep(pause).await;
         }
-        world.borrow_mut().recorder.say(format_args!("RING nothing came of {word}"));
+        world.borrow_mut().recorder.log(format_args!("RING outcome unknown: {description}"));
         None
     }
 
-    /// Asks one node after the other, from any one on, until one leads.
-    async fn ask(&mut self, world: &RefCell<World>, command: &Command) -> Option<Reply> {
+    /// Sends a command to each node in turn, starting at a random one, until it finds the leader.
+    async fn send_to_leader(
+        &mut self,
+        world: &RefCell<SimWorld>,
+        command: &MembershipCommand,
+    ) -> Option<Reply> {
         let mut nodes = world.borrow().cluster.nodes();
-        let first = self.chance.of(&nodes);
+        let first = self.rng.choose(&nodes);
         nodes.sort_by_key(|node| (*node < first, *node));
-        let mut heard = None;
+        let mut response = None;
         for via in nodes {
-            heard = self.ask_one(world, command, via).await;
-            let leads_not = |reply: &Reply| matches!(reply, Reply::Failed(failure) if failure.code == ErrorCode::RingFrozen);
-            if !heard.as_ref().is_some_and(leads_not) {
+            response = self.send_to(world, command, via).await;
+            let is_not_leader = |reply: &Reply| matches!(reply, Reply::Failed(failure) if failure.code == ErrorCode::RingFrozen);
+            if !response.as_ref().is_some_and(is_not_leader) {
                 break;
             }
         }
-        heard
+        response
     }
 
-    async fn ask_one(
+    async fn send_to(
         &self,
-        world: &RefCell<World>,
-        command: &Command,
+        world: &RefCell<SimWorld>,
+        command: &MembershipCommand,
         via: NodeId,
     ) -> Option<Reply> {
         let call = {
             let world = world.borrow();
             let envelope = Envelope {
                 epoch: Epoch(0),
-                left_ms: 5000,
+                remaining_ms: 5000,
                 operation: 0,
-                bucket: BucketId::default_bucket(COPIES),
+                bucket: BucketId::default_bucket(REPLICATION_FACTOR),
                 trace: false,
                 role: Role::Operator,
             };
-            let command = postcard::to_stdvec(command).expect("a command is plain data").into();
+            let command = postcard::to_stdvec(command).expect("a command is serializable").into();
             let port = world.cluster.network.port(self.number);
-            port.call(via, Lane::Control, envelope, Request::Propose(Propose { command }))
+            port.call(via, Channel::Control, envelope, Request::Propose(ProposeRequest { command }))
         };
-        let answer = tokio::time::timeout(ANSWER_LIMIT, call).await;
-        answer.ok().and_then(Result::ok).map(|(_, reply)| reply)
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
+        response.ok().and_then(Result::ok).map(|(_, reply)| reply)
     }
 
-    /// Until nothing moves, or so long.
-    async fn wait(&self, world: &RefCell<World>, longest: Duration) {
-        let began = Instant::now();
-        while self.busy(world) && began.elapsed() < longest && !world.borrow().is_over {
-            tokio::time::sleep(LOOK_EVERY.min(longest)).await;
+    /// Waits until no moves are pending, for at most `longest`.
+    async fn wait(&self, world: &RefCell<SimWorld>, longest: Duration) {
+        let started_at = Instant::now();
+        while self.busy(world) && started_at.elapsed() < longest && !world.borrow().is_over {
+            tokio::time::sleep(POLL_INTERVAL.min(longest)).await;
         }
     }
 
-    fn busy(&self, world: &RefCell<World>) -> bool {
+    fn busy(&self, world: &RefCell<SimWorld>) -> bool {
         is_busy(&world.borrow().cluster.head())
     }
 
-    /// Sleeps, and wakes early when the run is over.
-    async fn sleep(&self, world: &RefCell<World>, how_long: Duration) {
-        let began = Instant::now();
-        while began.elapsed() < how_long && !world.borrow().is_over {
-            let left = how_long.saturating_sub(began.elapsed());
-            tokio::time::sleep(left.min(Duration::from_millis(100))).await;
+    /// Sleeps, waking early if the run ends.
+    async fn sleep(&self, world: &RefCell<SimWorld>, duration: Duration) {
+        let started_at = Instant::now();
+        while started_at.elapsed() < duration && !world.borrow().is_over {
+            let remaining = duration.saturating_sub(started_at.elapsed());
+            tokio::time::sleep(remaining.min(Duration::from_millis(100))).await;
         }
     }
 }
 
-/// Whether something moves or shall.
+/// Returns true if any move is in progress or planned.
 fn is_busy(head: &View) -> bool {
     !head.moves().is_empty() || !head.wanted().is_empty()
 }
 
-/// Whether the log has it, after this epoch.
-fn happened(world: &World, known: Epoch, command: &Command) -> bool {
-    let entries = world.cluster.log.entries_since(known);
+/// Returns true if the log contains the command after `start_epoch`.
+fn is_committed(world: &SimWorld, start_epoch: Epoch, command: &MembershipCommand) -> bool {
+    let entries = world.cluster.log.entries_since(start_epoch);
     entries.iter().any(|entry| entry.command == *command)
 }
 
-/// Enters what came of a proposal.
-fn enter(world: &mut World, word: &str, heard: &Heard) {
-    match heard {
-        Heard::Done => {
-            world.figures.ring_changes += 1;
+/// Records the outcome of a proposal in the statistics and the trace.
+fn record_outcome(world: &mut SimWorld, description: &str, outcome: &ProposalOutcome) {
+    match outcome {
+        ProposalOutcome::Done => {
+            world.stats.ring_changes += 1;
             let epoch = world.cluster.head().epoch();
-            world.recorder.say(format_args!("RING {epoch}: {word}"));
+            world.recorder.log(format_args!("RING {epoch}: {description}"));
         }
-        Heard::Refused(why) => {
-            world.figures.ring_refused += 1;
-            world.recorder.say(format_args!("RING refused {word}: {why}"));
+        ProposalOutcome::Refused(reason) => {
+            world.stats.ring_refused += 1;
+            world.recorder.log(format_args!("RING rejected {description}: {reason}"));
         }
     }
 }
 
-/// For the trace.
-fn word(command: &Command) -> String {
+/// Formats a command for the trace.
+fn describe_command(command: &MembershipCommand) -> String {
     match command {
-        Command::Change { base, wish, moves } => {
-            format!("{wish:?} with {} moves, planned at {base}", moves.len())
+        MembershipCommand::Change { base, change: topology_change, moves } => {
+            format!("{topology_change:?} with {} moves, planned at {base}", moves.len())
         }
-        Command::Register { node, .. } => format!("{node} registers"),
-        Command::Invite { node, .. } => format!("{node} is invited"),
+        MembershipCommand::Register { node, .. } => format!("{node} registers"),
+        MembershipCommand::Invite { node, .. } => format!("{node} is invited"),
         other => format!("{other:?}"),
     }
 }

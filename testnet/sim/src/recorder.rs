@@ -1,64 +1,65 @@
-//! What happened in a run: the history for the judges, and the trace for people and for comparison.
+//! Records a run: the history for the checkers, and a trace for debugging and determinism checks.
 //!
-//! The trace is one line per fault, request and reply, each with the virtual time and the number of messages sent until
-//! then. Two runs of one seed are the same run if their traces have the same hash: a difference anywhere shows in the
-//! number of messages at the latest.
+//! The trace has one line per fault, request and reply, with the virtual time and the number of
+//! messages sent so far. Two runs of one seed are identical if their traces have the same hash,
+//! because any divergence eventually changes the message count.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
-use atoll_check::{Event, Op, What};
+use atoll_check::{HistoryEvent, Op, RegisterOperation};
 use atoll_transport::memory::Network;
 use tokio::time::Instant;
 
-/// The memory of a run.
+/// Collects the history and the trace of a run.
 pub struct Recorder {
     started: Instant,
     network: Arc<Network>,
     hash: blake3::Hasher,
     lines: Vec<String>,
-    events: Vec<Event>,
-    aloud: bool,
+    events: Vec<HistoryEvent>,
+    verbose: bool,
 }
 
-/// What is left of a run.
+/// The recorded history and trace of a finished run.
 #[derive(Clone, Debug, Default)]
-pub struct Record {
-    /// For the judges.
-    pub events: Vec<Event>,
-    /// For people.
+pub struct RunRecord {
+    /// The history, for the checkers.
+    pub events: Vec<HistoryEvent>,
+    /// The human-readable trace.
     pub lines: Vec<String>,
-    /// Of the trace, in hexadecimal.
+    /// The hash of the trace, in hexadecimal.
     pub hash: String,
 }
 
 impl Recorder {
-    /// Begins now. With `aloud` each line is printed as it comes, so that a run that hangs or panics can be seen.
-    pub fn new(network: Arc<Network>, aloud: bool) -> Self {
+    /// Starts recording. If `verbose`, each line is also printed immediately, which helps to debug
+    /// a run that hangs or panics.
+    pub fn new(network: Arc<Network>, verbose: bool) -> Self {
         Recorder {
             started: Instant::now(),
             network,
             hash: blake3::Hasher::new(),
             lines: Vec::new(),
             events: Vec::new(),
-            aloud,
+            verbose,
         }
     }
 
-    /// Microseconds of virtual time since the beginning.
+    /// Returns the virtual time since the start, in microseconds.
     pub fn now_us(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// The history so far.
-    pub fn events(&self) -> &[Event] {
+    /// Returns the history so far.
+    pub fn events(&self) -> &[HistoryEvent] {
         &self.events
     }
 
-    /// Something happened.
-    pub fn say(&mut self, what: impl fmt::Display) {
+    /// Appends a line to the trace.
+    pub fn log(&mut self, message: impl fmt::Display) {
         let (now, sent) = (self.now_us(), self.network.traffic().sent);
-        let line = format!("{:>10}.{:03} {sent:>8}  {what}", now / 1000, now % 1000);
-        if self.aloud {
+        let line = format!("{:>10}.{:03} {sent:>8}  {message}", now / 1000, now % 1000);
+        if self.verbose {
             eprintln!("{line}");
         }
         self.hash.update(line.as_bytes());
@@ -66,23 +67,25 @@ impl Recorder {
         self.lines.push(line);
     }
 
-    /// Something happened that the judges should know.
-    pub fn event(&mut self, event: Event) {
-        let json = serde_json::to_string(&event).expect("plain data");
-        self.say(json);
+    /// Appends an event to the history and the trace.
+    pub fn event(&mut self, event: HistoryEvent) {
+        let json = serde_json::to_string(&event).expect("an event is serializable");
+        self.log(json);
         self.events.push(event);
     }
 
-    /// Writes and blocking reads that were not answered before that moment. Whoever hears an answer since then may be told that
-    /// something is kept; one may still be on its way.
-    pub fn open_since(&self, at_us: u64) -> Vec<Op> {
+    /// Returns the writes and blocking reads that had not completed before `at_us`. Their
+    /// responses, which may still be in flight, can acknowledge data stored after that time.
+    pub fn pending_since(&self, at_us: u64) -> Vec<Op> {
         let mut open = BTreeSet::new();
         for event in &self.events {
             match event {
-                Event::Begin { op, what, with, .. } if *what != What::Get || with.blocking => {
+                HistoryEvent::Begin { op, operation: what, levels: with, .. }
+                    if *what != RegisterOperation::Get || with.blocking =>
+                {
                     open.insert(*op);
                 }
-                Event::End { op, at_us: at, .. } if *at < at_us => {
+                HistoryEvent::End { op, at_us: at, .. } if *at < at_us => {
                     open.remove(op);
                 }
                 _ => {}
@@ -91,9 +94,9 @@ impl Recorder {
         open.into_iter().collect()
     }
 
-    /// All of it.
-    pub fn finish(self) -> Record {
+    /// Ends the recording and returns it.
+    pub fn finish(self) -> RunRecord {
         let hash = self.hash.finalize().to_hex().to_string();
-        Record { events: self.events, lines: self.lines, hash }
+        RunRecord { events: self.events, lines: self.lines, hash }
     }
 }

@@ -1,401 +1,434 @@
-//! The clients of a run. A session asks one thing after the other, of any node, with any settings.
+//! Register clients. Each sends one request at a time, to a random node and with random settings.
 //!
-//! It writes with the newest context it has, with an old one, with one that another client was given, or with none; asks
-//! again after an answer that says nothing; deletes, and writes again what was deleted. Now and then all sessions hurry at
-//! the same key. Whatever it asks and hears goes into the history.
+//! A client writes with its newest context, an old one, another client's, or none. It retries after
+//! an unknown outcome, deletes keys and rewrites deleted keys. At times all clients contend for the
+//! same key. All requests and responses are recorded in the history.
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
-use atoll_antientropy::{Dot, Operation, Reading};
-use atoll_check::{Effect as Left, Event, Levels, Op, Reply as Heard, What};
-use atoll_ring::{Epoch, Level, NodeId, Quorum, QuorumRequest};
+use atoll_antientropy::{Dot, Operation, ReadValue};
+use atoll_check::{
+    FailureEffect as CheckEffect, HistoryEvent, Levels, Op, RegisterOperation,
+    RegisterReply as HistoryReply,
+};
+use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
 use atoll_transport::{CallError, rng::SeededRng};
 use atoll_wire::{
-    Effect, Envelope, ErrorCode, Failure, Found, Get, Lane, Repair, Reply, Request, Role, Stored,
-    Write,
+    Channel, Envelope, ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, Reply,
+    Request, Role, WriteEffect, WriteRequest, WriteResponse,
 };
 use bytes::Bytes;
 
 use crate::{
-    cluster::{COPIES, SECOND_KEYS, THIRD_KEYS},
-    run::{QUEUE, SELDOM},
-    world::{Told, World, bytes_of, value_in},
+    cluster::{REPLICATION_FACTOR, SECOND_KEYS, THIRD_KEYS},
+    run::{COLD_KEYS, QUEUE_KEYS},
+    world::{IssuedContext, SimWorld, decode_value, encode_value},
 };
 
-/// Numbers of clients on the network; no node has one.
+/// The first client ID on the network. All node IDs are lower.
 pub const CLIENTS_FROM: u32 = 1000;
 
-/// How long a client waits beyond the time it gave its request. Then it takes the silence for an answer.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// Extra time that a client waits after its request's timeout before recording no response.
+const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 
-/// One client.
-pub struct Session {
+/// A client that reads and writes registers.
+pub struct RegisterClient {
     number: u32,
-    chance: SeededRng,
+    rng: SeededRng,
     /// The longest pause between two requests, in milliseconds.
     pause_ms: u64,
-    /// So many of four requests are about the same key; it changes now and then.
-    haste: u64,
-    /// The newest epoch it has heard of.
+    /// The number of requests out of four that go to the hot key. It changes occasionally.
+    hot_key_share: u64,
+    /// The newest epoch that the client has seen.
     epoch: Epoch,
-    /// By key what it has seen, as a token, if it works in a session: with one answer and one acknowledgement.
-    seen: Option<BTreeMap<String, Bytes>>,
-    /// Whether half of its work is on the keys of [`QUEUE`].
+    /// The session token of each key, if the client uses session guarantees (with R=1 and W=1).
+    session_tokens: Option<BTreeMap<String, Bytes>>,
+    /// True if about half of its requests use [`QUEUE_KEYS`].
     uses_queue: bool,
-    /// The one of them that it has just read, and deletes next.
-    taken: Option<String>,
+    /// The queue key that it has just read and will delete next.
+    dequeued: Option<String>,
 }
 
 /// A request that is about to be sent.
 #[derive(Clone)]
-struct Ask {
+struct RegisterRequest {
     key: String,
-    what: What,
-    /// Whom to ask, if it matters.
+    op_kind: RegisterOperation,
+    /// The coordinator to use, or `None` for a random one.
     via: Option<NodeId>,
-    seen: Option<(Op, Bytes)>,
+    context_source: Option<(Op, Bytes)>,
     quorum: QuorumRequest,
-    repair: Repair,
+    repair: ReadRepairMode,
     timeout_ms: u32,
 }
 
-/// What a session makes of an answer.
-enum Next {
+/// The action to take after a response.
+enum RetryDecision {
     Done,
-    /// Nobody knows whether it happened: it may be asked again.
-    Again,
+    /// The request failed or its outcome is unknown, so it may be retried.
+    Retry,
 }
 
-impl Session {
-    /// A client of this number.
-    pub fn new(number: u32, chance: SeededRng, pause_ms: u64) -> Self {
-        Session {
+impl RegisterClient {
+    /// Creates a client with the given number.
+    pub fn new(number: u32, rng: SeededRng, pause_ms: u64) -> Self {
+        RegisterClient {
             number,
-            chance,
+            rng,
             pause_ms,
-            haste: 0,
+            hot_key_share: 0,
             epoch: Epoch(0),
-            seen: None,
+            session_tokens: None,
             uses_queue: false,
-            taken: None,
+            dequeued: None,
         }
     }
 
-    /// From now on it sends along what it has seen, and is promised more for it.
-    pub fn work_in_session(&mut self, world: &RefCell<World>) {
-        self.seen = Some(BTreeMap::new());
+    /// Enables session guarantees: the client sends its session token with each request.
+    pub fn enable_session(&mut self, world: &RefCell<SimWorld>) {
+        self.session_tokens = Some(BTreeMap::new());
         let session = self.number;
-        world.borrow_mut().recorder.event(Event::InSession { session });
+        world.borrow_mut().recorder.event(HistoryEvent::InSession { session });
     }
 
-    /// From now on it also puts values into [`QUEUE`], and deletes all that it reads there.
+    /// Makes the client also write to [`QUEUE_KEYS`] and delete everything that it reads there.
     pub fn use_queue(&mut self) {
         self.uses_queue = true;
     }
 
-    /// Asks until the run is over.
-    pub async fn run(mut self, world: &RefCell<World>) {
+    /// Sends requests until the run ends.
+    pub async fn run(mut self, world: &RefCell<SimWorld>) {
         loop {
-            let something_moves = !world.borrow().keys_on_the_move().is_empty();
-            let pause = match self.chance.below(4) {
+            let has_moving_keys = !world.borrow().moving_keys().is_empty();
+            let pause = match self.rng.below(4) {
                 0 => 0,
-                1 => self.chance.below(4),
-                _ if something_moves => self.chance.below(40),
-                _ => self.chance.below(self.pause_ms),
+                1 => self.rng.below(4),
+                _ if has_moving_keys => self.rng.below(40),
+                _ => self.rng.below(self.pause_ms),
             };
             tokio::time::sleep(Duration::from_millis(pause)).await;
             if world.borrow().is_over {
                 return;
             }
-            let ask = self.ask(&world.borrow());
-            if let Some(ask) = ask {
-                let mut next = self.send(world, &ask).await;
+            let planned = self.next_request(&world.borrow());
+            if let Some(planned) = planned {
+                let mut next = self.send(world, &planned).await;
                 for _ in 0..2 {
-                    if matches!(next, Next::Again) && self.chance.happens(400) {
-                        next = self.send(world, &ask).await; // with the same context: it has seen nothing new
+                    if matches!(next, RetryDecision::Retry) && self.rng.happens(400) {
+                        next = self.send(world, &planned).await; // retry with the same context
                     }
                 }
             }
         }
     }
 
-    /// Reads a key from all its owners, until somebody answers or a few have not.
-    pub async fn read_all(&mut self, world: &RefCell<World>, key: &str) {
-        let level = |count| Some(Level::Count(count));
-        let owners = u8::try_from(world.borrow().cluster.owners(key).len()).expect("few");
-        let copies = world.borrow().cluster.copies(key).min(owners);
+    /// Reads a key from all its owners, with up to three attempts.
+    pub async fn read_all(&mut self, world: &RefCell<SimWorld>, key: &str) {
+        let level = |count| Some(ConsistencyLevel::Count(count));
+        let owners =
+            u8::try_from(world.borrow().cluster.owners(key).len()).expect("owner count fits in u8");
+        let copies = world.borrow().cluster.replicas(key).min(owners);
         let quorum = QuorumRequest { r: level(copies), sloppy: Some(false), ..Default::default() };
-        let ask = Ask {
+        let planned = RegisterRequest {
             key: key.to_owned(),
-            what: What::Get,
+            op_kind: RegisterOperation::Get,
             via: None,
-            seen: None,
+            context_source: None,
             quorum,
-            repair: Repair::Async,
+            repair: ReadRepairMode::Async,
             timeout_ms: 2000,
         };
         for _ in 0..3 {
-            if matches!(self.send(world, &ask).await, Next::Done) {
+            if matches!(self.send(world, &planned).await, RetryDecision::Done) {
                 return;
             }
         }
     }
 
-    fn ask(&mut self, world: &World) -> Option<Ask> {
-        let chance = &mut self.chance;
-        if let Some(newcomer) = world.newcomer
-            && chance.happens(400)
+    fn next_request(&mut self, world: &SimWorld) -> Option<RegisterRequest> {
+        let rng = &mut self.rng;
+        if let Some(newcomer) = world.restarted_node
+            && rng.happens(400)
         {
-            let level = |count| Some(Level::Count(count));
-            let (r, sloppy) = (level(chance.of(&[1, 1, 2])), Some(false));
-            return Some(Ask {
-                key: chance.of(&world.keys),
-                what: What::Get,
+            let level = |count| Some(ConsistencyLevel::Count(count));
+            let (r, sloppy) = (level(rng.choose(&[1, 1, 2])), Some(false));
+            return Some(RegisterRequest {
+                key: rng.choose(&world.keys),
+                op_kind: RegisterOperation::Get,
                 via: Some(newcomer),
-                seen: None,
+                context_source: None,
                 quorum: QuorumRequest { r, sloppy, ..Default::default() },
-                repair: Repair::Async,
+                repair: ReadRepairMode::Async,
                 timeout_ms: 400,
             });
         }
-        self.haste = if chance.happens(100) { chance.below(4) } else { self.haste };
-        let moving = world.keys_on_the_move();
-        let of_moving = !moving.is_empty() && chance.happens(700);
-        let key = match chance.below(4) < self.haste {
-            _ if of_moving => chance.of(&moving),
+        self.hot_key_share = if rng.happens(100) { rng.below(4) } else { self.hot_key_share };
+        let moving = world.moving_keys();
+        let uses_moving_key = !moving.is_empty() && rng.happens(700);
+        let key = match rng.below(4) < self.hot_key_share {
+            _ if uses_moving_key => rng.choose(&moving),
             true => world.keys[0].clone(),
-            false if chance.happens(850) => {
-                let often = world.keys.iter().position(|key| key == SELDOM[0]);
-                chance.of(&world.keys[..often.expect("it is one of them")])
+            false if rng.happens(850) => {
+                let hot_key_count = world.keys.iter().position(|key| key == COLD_KEYS[0]);
+                rng.choose(&world.keys[..hot_key_count.expect("the run includes the cold keys")])
             }
-            false => chance.of(&SELDOM).to_owned(),
+            false => rng.choose(&COLD_KEYS).to_owned(),
         };
-        // every fifth or so is about the bucket with fewer copies, and as many about that with more
-        let key = match !of_moving && chance.happens(200) {
-            true => chance.of(&SECOND_KEYS).to_owned(),
-            false if world.cluster.is_wide && chance.happens(250) => {
-                chance.of(&THIRD_KEYS).to_owned()
+        // About a fifth of the requests use the bucket with fewer replicas, and as many use the one
+        // with more.
+        let key = match !uses_moving_key && rng.happens(200) {
+            true => rng.choose(&SECOND_KEYS).to_owned(),
+            false if world.cluster.is_wide && rng.happens(250) => {
+                rng.choose(&THIRD_KEYS).to_owned()
             }
             false => key,
         };
-        let (key, of_queue) = match self.taken.take() {
-            Some(taken) => (taken, Some(What::Delete)),
-            None if self.uses_queue && chance.happens(400) => {
-                let (key, what) =
-                    (chance.of(&QUEUE).to_owned(), chance.of(&[What::Put, What::Get]));
-                self.taken = (what == What::Get).then(|| key.clone());
-                (key, Some(what))
+        let (key, queue_op) = match self.dequeued.take() {
+            Some(dequeued) => (dequeued, Some(RegisterOperation::Delete)),
+            None if self.uses_queue && rng.happens(400) => {
+                let (key, op_kind) = (
+                    rng.choose(&QUEUE_KEYS).to_owned(),
+                    rng.choose(&[RegisterOperation::Put, RegisterOperation::Get]),
+                );
+                self.dequeued = (op_kind == RegisterOperation::Get).then(|| key.clone());
+                (key, Some(op_kind))
             }
             None => (key, None),
         };
-        let copies = world.cluster.copies(&key);
-        let told = &world.told[&key];
-        let own = || told.iter().filter(|told| told.session == self.number);
-        let seen = match chance.below(20) {
-            _ if of_queue == Some(What::Delete) => Some(own().next_back()?),
+        let copies = world.cluster.replicas(&key);
+        let issued = &world.issued_contexts[&key];
+        let own = || issued.iter().filter(|issued| issued.session == self.number);
+        let context_source = match rng.below(20) {
+            _ if queue_op == Some(RegisterOperation::Delete) => Some(own().next_back()?),
             0..=10 => own().next_back(),
             11..=13 if own().next().is_some() => {
                 let count = own().count() as u64;
-                own().nth(chance.below(count) as usize)
+                own().nth(rng.below(count) as usize)
             }
-            14 | 15 if !told.is_empty() => Some(&told[chance.below(told.len() as u64) as usize]),
+            14 | 15 if !issued.is_empty() => Some(&issued[rng.below(issued.len() as u64) as usize]),
             _ => None,
         };
-        let seen = seen.map(|told| (told.op, told.context.clone()));
-        let what = match chance.below(20) {
-            0..=9 => What::Put,
-            10..=12 if seen.is_some() => What::Delete,
-            _ => What::Get,
+        let context_source = context_source.map(|issued| (issued.op, issued.context.clone()));
+        let op_kind = match rng.below(20) {
+            0..=9 => RegisterOperation::Put,
+            10..=12 if context_source.is_some() => RegisterOperation::Delete,
+            _ => RegisterOperation::Get,
         };
-        let what = of_queue.unwrap_or(what);
-        // what moves is asked for so that reads must see writes: whoever counts the wrong ones is seen through
-        let strict = of_moving && chance.happens(700);
-        let sloppy = chance.below(2) > 0 && !strict;
-        // with few copies each one matters
+        let op_kind = queue_op.unwrap_or(op_kind);
+        // Use overlapping quorums for moving keys, to expose a coordinator that counts the wrong
+        // replicas.
+        let strict = uses_moving_key && rng.happens(700);
+        let sloppy = rng.below(2) > 0 && !strict;
+        // With fewer replicas, each one matters more.
         let n = match strict {
-            _ if copies > COPIES => chance.of(&[copies, copies, copies, 4, 3]),
+            _ if copies > REPLICATION_FACTOR => rng.choose(&[copies, copies, copies, 4, 3]),
             true => 3,
-            false => chance.of(&[3, 3, 3, 3, 2, 1]),
+            false => rng.choose(&[3, 3, 3, 3, 2, 1]),
         };
         let n = n.min(copies);
-        let need = match (strict, what) {
-            (_, What::Get) if copies > COPIES => chance.of(&[1, 1, 2, 2, 3]),
-            (_, _) if copies > COPIES => chance.of(&[5, 5, 4, 4, 3]),
-            (true, What::Get) => chance.of(&[2, 2, 2, 3, 3, 1]),
-            (true, _) => chance.of(&[2, 2, 2, 1, 1, 3]),
-            (false, _) => chance.of(&[1, 1, 2, 2, 3, 3]),
-        };
-        let need = if self.seen.is_some() { 1 } else { need.min(n) };
-        // who is behind takes writes, and who is not is asked what became of them
-        let behind = if strict { world.behind() } else { Vec::new() };
-        let via = match what {
-            What::Put | What::Delete if !behind.is_empty() && chance.happens(600) => {
-                Some(chance.of(&behind))
+        let required = match (strict, op_kind) {
+            (_, RegisterOperation::Get) if copies > REPLICATION_FACTOR => {
+                rng.choose(&[1, 1, 2, 2, 3])
             }
-            What::Put | What::Delete if strict && chance.happens(250) => {
-                world.troubled.filter(|node| !world.cluster.is_gone(*node))
+            (_, _) if copies > REPLICATION_FACTOR => rng.choose(&[5, 5, 4, 4, 3]),
+            (true, RegisterOperation::Get) => rng.choose(&[2, 2, 2, 3, 3, 1]),
+            (true, _) => rng.choose(&[2, 2, 2, 1, 1, 3]),
+            (false, _) => rng.choose(&[1, 1, 2, 2, 3, 3]),
+        };
+        let required = if self.session_tokens.is_some() { 1 } else { required.min(n) };
+        // Write through nodes with a stale view, and read the result through any node.
+        let lagging = if strict { world.lagging_nodes() } else { Vec::new() };
+        let via = match op_kind {
+            RegisterOperation::Put | RegisterOperation::Delete
+                if !lagging.is_empty() && rng.happens(600) =>
+            {
+                Some(rng.choose(&lagging))
+            }
+            RegisterOperation::Put | RegisterOperation::Delete if strict && rng.happens(250) => {
+                world.disrupted_node.filter(|node| !world.cluster.is_removed(*node))
             }
             _ => None,
         };
-        let owners = chance.of(&[0, 0, 1, 2]).min(need);
-        let durable = chance.of(&[need, need, need, need, 1.min(need), 0]);
-        let level = |count: u8| Some(Level::Count(count));
-        let quorum = match what {
-            What::Get => QuorumRequest {
+        let owners = rng.choose(&[0, 0, 1, 2]).min(required);
+        let durable = rng.choose(&[required, required, required, required, 1.min(required), 0]);
+        let level = |count: u8| Some(ConsistencyLevel::Count(count));
+        let quorum = match op_kind {
+            RegisterOperation::Get => QuorumRequest {
                 n: Some(n),
-                r: level(need),
+                r: level(required),
                 pr: level(owners).filter(|_| sloppy),
                 sloppy: Some(sloppy),
                 ..Default::default()
             },
-            What::Put | What::Delete => QuorumRequest {
+            RegisterOperation::Put | RegisterOperation::Delete => QuorumRequest {
                 n: Some(n),
-                w: level(need),
+                w: level(required),
                 pw: level(owners).filter(|_| sloppy),
                 dw: level(durable),
                 sloppy: Some(sloppy),
                 ..Default::default()
             },
         };
-        Some(Ask {
+        Some(RegisterRequest {
             key,
-            what,
+            op_kind,
             via,
-            seen: seen.filter(|_| what != What::Get),
+            context_source: context_source.filter(|_| op_kind != RegisterOperation::Get),
             quorum,
-            repair: chance.of(&[Repair::Async, Repair::Async, Repair::Blocking, Repair::None]),
-            timeout_ms: chance.of(&[150, 400, 400, 1000, 1000, 3000]),
+            repair: rng.choose(&[
+                ReadRepairMode::Async,
+                ReadRepairMode::Async,
+                ReadRepairMode::Blocking,
+                ReadRepairMode::None,
+            ]),
+            timeout_ms: rng.choose(&[150, 400, 400, 1000, 1000, 3000]),
         })
     }
 
-    /// Asks any node, and enters both question and answer.
-    async fn send(&mut self, world: &RefCell<World>, ask: &Ask) -> Next {
-        let copies = world.borrow().cluster.copies(&ask.key);
-        let quorum = Quorum::new(&ask.quorum, copies).expect("drawn within the rules");
+    /// Sends a request and records the request and the response.
+    async fn send(
+        &mut self,
+        world: &RefCell<SimWorld>,
+        planned: &RegisterRequest,
+    ) -> RetryDecision {
+        let copies = world.borrow().cluster.replicas(&planned.key);
+        let quorum = Quorum::new(&planned.quorum, copies).expect("generated quorum is valid");
         let (op, call) = {
             let mut world = world.borrow_mut();
             let nodes = world.cluster.nodes();
-            let via = ask.via.unwrap_or_else(|| self.chance.of(&nodes));
+            let via = planned.via.unwrap_or_else(|| self.rng.choose(&nodes));
             let op = world.next_op();
             let at_us = world.recorder.now_us();
-            let levels = levels(&quorum, ask);
-            let seen = ask.seen.as_ref().map(|(op, _)| *op);
-            world.recorder.event(Event::Begin {
+            let levels = levels(&quorum, planned);
+            let context_source = planned.context_source.as_ref().map(|(op, _)| *op);
+            world.recorder.event(HistoryEvent::Begin {
                 op,
                 at_us,
                 session: self.number,
-                key: ask.key.clone(),
-                what: ask.what,
-                seen,
-                with: levels,
+                key: planned.key.clone(),
+                operation: planned.op_kind,
+                context_from: context_source,
+                levels: levels,
             });
-            let epoch = if self.chance.happens(100) { Epoch(0) } else { self.epoch };
-            let padding = if self.chance.happens(30) { 2000 } else { 0 };
-            let session = self.seen.as_ref();
-            let session = session.map(|all| all.get(&ask.key).cloned().unwrap_or_default());
-            let request = ask.request(op, padding, session);
+            let epoch = if self.rng.happens(100) { Epoch(0) } else { self.epoch };
+            let padding = if self.rng.happens(30) { 2000 } else { 0 };
+            let session = self.session_tokens.as_ref();
+            let session = session.map(|all| all.get(&planned.key).cloned().unwrap_or_default());
+            let request = planned.request(op, padding, session);
             let envelope = Envelope {
                 epoch,
-                left_ms: ask.timeout_ms,
+                remaining_ms: planned.timeout_ms,
                 operation: op.into(),
-                bucket: world.cluster.bucket(&ask.key),
+                bucket: world.cluster.bucket(&planned.key),
                 trace: false,
                 role: Role::Client,
             };
             let port = world.cluster.network.port(NodeId(CLIENTS_FROM + self.number));
-            (op, port.call(via, Lane::Request, envelope, request))
+            (op, port.call(via, Channel::Request, envelope, request))
         };
-        let patience = Duration::from_millis(ask.timeout_ms.into()) + PATIENCE;
-        let answer = tokio::time::timeout(patience, call).await;
-        if let Ok(Ok((epoch, _))) = &answer {
+        let timeout = Duration::from_millis(planned.timeout_ms.into()) + RESPONSE_GRACE;
+        let response = tokio::time::timeout(timeout, call).await;
+        if let Ok(Ok((epoch, _))) = &response {
             self.epoch = self.epoch.max(*epoch);
         }
         let world = &mut world.borrow_mut();
-        let (reply, next) = match answer {
+        let (reply, next) = match response {
             Ok(Ok((_, Reply::Written(stored)))) => {
-                (self.stored(world, op, ask, &quorum, stored), Next::Done)
+                (self.on_written(world, op, planned, &quorum, stored), RetryDecision::Done)
             }
-            Ok(Ok((_, Reply::Found(found)))) => (self.found(world, op, ask, found), Next::Done),
-            Ok(Ok((_, Reply::Failed(failure)))) => failed(world, ask, &failure),
-            Ok(Ok((_, other))) => panic!("{ask:?} was answered with {other:?}", ask = ask.what),
-            Ok(Err(error)) if error.not_sent() => not_sent(world, ask, &error),
+            Ok(Ok((_, Reply::Found(found)))) => {
+                (self.on_found(world, op, planned, found), RetryDecision::Done)
+            }
+            Ok(Ok((_, Reply::Failed(failure)))) => on_failure(world, planned, &failure),
+            Ok(Ok((_, other))) => panic!("unexpected reply to {:?}: {other:?}", planned.op_kind),
+            Ok(Err(error)) if error.not_sent() => not_sent(world, planned, &error),
             Ok(Err(_)) | Err(_) => {
-                world.figures.silence += 1;
-                (Heard::Silence, Next::Again)
+                world.stats.unanswered += 1;
+                (HistoryReply::NoResponse, RetryDecision::Retry)
             }
         };
         let at_us = world.recorder.now_us();
         let in_memory = match &reply {
-            Heard::Stored { dot, .. } if quorum.dw() == 0 => Some(*dot),
+            HistoryReply::Stored { dot, .. } if quorum.dw() == 0 => Some(*dot),
             _ => None,
         };
-        world.recorder.event(Event::End { op, at_us, reply });
+        world.recorder.event(HistoryEvent::End { op, at_us, reply });
         if let Some(dot) = in_memory {
-            world.rests_on_memory(op, &ask.key, dot);
+            world.track_unsynced_write(op, &planned.key, dot);
         }
         next
     }
 
-    fn stored(
+    fn on_written(
         &mut self,
-        world: &mut World,
+        world: &mut SimWorld,
         op: Op,
-        ask: &Ask,
+        planned: &RegisterRequest,
         quorum: &Quorum,
-        stored: Stored,
-    ) -> Heard {
+        stored: WriteResponse,
+    ) -> HistoryReply {
         let receipt = &stored.receipt;
-        world.figures.acknowledged += 1;
-        let by_fallback = receipt.replicas.iter().any(|line| line.stands_in_for.is_some());
-        world.figures.by_fallbacks += u64::from(by_fallback);
-        let owners = world.cluster.owners(&ask.key);
-        let elsewhere = !owners.contains(&NodeId(receipt.coordinator));
-        world.figures.coordinated_by_fallbacks += u64::from(elsewhere);
-        let untrue = receipt.untrue_of_write(quorum).map(str::to_owned);
-        if untrue.is_some() {
-            world.recorder.say(format_args!("untrue: {receipt:?}"));
+        world.stats.acknowledged += 1;
+        let by_fallback = receipt.replicas.iter().any(|line| line.fallback_for.is_some());
+        world.stats.by_fallbacks += u64::from(by_fallback);
+        let owners = world.cluster.owners(&planned.key);
+        let is_fallback_coordinator = !owners.contains(&NodeId(receipt.coordinator));
+        world.stats.coordinated_by_fallbacks += u64::from(is_fallback_coordinator);
+        let receipt_error = receipt.write_violation(quorum).map(str::to_owned);
+        if receipt_error.is_some() {
+            world.recorder.log(format_args!("incorrect receipt: {receipt:?}"));
         }
         let context = !stored.context.is_empty();
-        if let Some(seen) = self.seen.as_mut().filter(|_| !stored.session.is_empty()) {
-            seen.insert(ask.key.clone(), stored.session);
+        if let Some(tokens) = self.session_tokens.as_mut().filter(|_| !stored.session.is_empty()) {
+            tokens.insert(planned.key.clone(), stored.session);
         }
-        self.remember(world, op, &ask.key, stored.context);
-        Heard::Stored { dot: stored.dot, context, untrue }
+        self.record_context(world, op, &planned.key, stored.context);
+        HistoryReply::Stored { dot: stored.dot, context, receipt_error }
     }
 
-    fn found(&mut self, world: &mut World, op: Op, ask: &Ask, found: Found) -> Heard {
-        world.figures.reads += 1;
-        let Ok(Reading::Register(siblings)) = Reading::decode(&found.reading) else {
-            panic!("a get was answered with no siblings");
+    fn on_found(
+        &mut self,
+        world: &mut SimWorld,
+        op: Op,
+        planned: &RegisterRequest,
+        on_found: ReadResponse,
+    ) -> HistoryReply {
+        world.stats.reads += 1;
+        let Ok(ReadValue::Register(siblings)) = ReadValue::decode(&on_found.reading) else {
+            panic!("a get did not return a register");
         };
         let dot = |dot: &Dot| (dot.actor.node, dot.actor.incarnation, dot.counter);
-        let values = siblings.iter().map(|one| (value_in(&one.value), dot(&one.dot))).collect();
-        let context = !found.context.is_empty();
-        if let Some(seen) = self.seen.as_mut().filter(|_| !found.context.is_empty()) {
-            seen.insert(ask.key.clone(), found.context.clone());
+        let values = siblings.iter().map(|one| (decode_value(&one.value), dot(&one.dot))).collect();
+        let context = !on_found.context.is_empty();
+        if let Some(tokens) = self.session_tokens.as_mut().filter(|_| !on_found.context.is_empty())
+        {
+            tokens.insert(planned.key.clone(), on_found.context.clone());
         }
-        self.remember(world, op, &ask.key, found.context);
-        Heard::Found { values, context }
+        self.record_context(world, op, &planned.key, on_found.context);
+        HistoryReply::Found { values, context }
     }
 
-    fn remember(&self, world: &mut World, op: Op, key: &str, context: Bytes) {
+    fn record_context(&self, world: &mut SimWorld, op: Op, key: &str, context: Bytes) {
         if !context.is_empty() {
-            let told = world.told.get_mut(key).expect("a key of this run");
-            told.push(Told { op, session: self.number, context });
+            let issued = world.issued_contexts.get_mut(key).expect("a key of this run");
+            issued.push(IssuedContext { op, session: self.number, context });
         }
     }
 }
 
-impl Ask {
+impl RegisterRequest {
     fn request(&self, op: Op, padding: usize, session: Option<Bytes>) -> Request {
         let key = Bytes::copy_from_slice(self.key.as_bytes());
-        let context = self.seen.as_ref().map(|(_, context)| context.clone()).unwrap_or_default();
+        let context =
+            self.context_source.as_ref().map(|(_, context)| context.clone()).unwrap_or_default();
         let quorum = self.quorum;
-        let operation = match self.what {
-            What::Put => Operation::Put { value: bytes_of(op, padding), expires_ms: None },
-            What::Delete => Operation::Clear,
-            What::Get => {
-                return Request::Get(Get {
+        let operation = match self.op_kind {
+            RegisterOperation::Put => {
+                Operation::Put { value: encode_value(op, padding), expires_ms: None }
+            }
+            RegisterOperation::Delete => Operation::Clear,
+            RegisterOperation::Get => {
+                return Request::Get(GetRequest {
                     key,
                     session,
                     quorum,
@@ -404,36 +437,54 @@ impl Ask {
                 });
             }
         };
-        Request::Write(Write { context, session, ..Write::new(key, quorum, &operation) })
+        Request::Write(WriteRequest {
+            context,
+            session,
+            ..WriteRequest::new(key, quorum, &operation)
+        })
     }
 }
 
-fn levels(quorum: &Quorum, ask: &Ask) -> Levels {
-    let (need, owners, durable) = match ask.what {
-        What::Get => (quorum.r(), quorum.pr(), 0),
-        What::Put | What::Delete => (quorum.w(), quorum.pw(), quorum.dw()),
+fn levels(quorum: &Quorum, planned: &RegisterRequest) -> Levels {
+    let (required, owners, durable) = match planned.op_kind {
+        RegisterOperation::Get => (quorum.r(), quorum.pr(), 0),
+        RegisterOperation::Put | RegisterOperation::Delete => {
+            (quorum.w(), quorum.pw(), quorum.dw())
+        }
     };
-    let owners = if quorum.sloppy() { owners } else { need };
-    let blocking = ask.what == What::Get && ask.repair == Repair::Blocking;
-    Levels { n: quorum.n(), need, owners, durable, blocking }
+    let owners = if quorum.sloppy() { owners } else { required };
+    let blocking =
+        planned.op_kind == RegisterOperation::Get && planned.repair == ReadRepairMode::Blocking;
+    Levels { n: quorum.n(), need: required, owners, durable, blocking }
 }
 
-fn failed(world: &mut World, ask: &Ask, failure: &Failure) -> (Heard, Next) {
+fn on_failure(
+    world: &mut SimWorld,
+    planned: &RegisterRequest,
+    failure: &Failure,
+) -> (HistoryReply, RetryDecision) {
     let effect = match failure.effect {
-        Effect::NotApplied => Left::NotApplied,
-        Effect::Applied(count) => Left::Applied(count),
-        Effect::Unknown => Left::Unknown,
+        WriteEffect::NotApplied => CheckEffect::NotApplied,
+        WriteEffect::Applied(count) => CheckEffect::Applied(count),
+        WriteEffect::Unknown => CheckEffect::Unknown,
     };
-    if ask.what != What::Get {
-        world.figures.failed += 1;
+    if planned.op_kind != RegisterOperation::Get {
+        world.stats.failed += 1;
     }
-    world.figures.not_satisfied += u64::from(failure.code == ErrorCode::SessionNotSatisfied);
-    (Heard::Failed { effect, code: failure.code.word().into() }, Next::Again)
+    world.stats.not_satisfied += u64::from(failure.code == ErrorCode::SessionNotSatisfied);
+    (HistoryReply::Failed { effect, code: failure.code.as_str().into() }, RetryDecision::Retry)
 }
 
-fn not_sent(world: &mut World, ask: &Ask, error: &CallError) -> (Heard, Next) {
-    if ask.what != What::Get {
-        world.figures.failed += 1;
+fn not_sent(
+    world: &mut SimWorld,
+    planned: &RegisterRequest,
+    error: &CallError,
+) -> (HistoryReply, RetryDecision) {
+    if planned.op_kind != RegisterOperation::Get {
+        world.stats.failed += 1;
     }
-    (Heard::Failed { effect: Left::NotApplied, code: error.to_string() }, Next::Again)
+    (
+        HistoryReply::Failed { effect: CheckEffect::NotApplied, code: error.to_string() },
+        RetryDecision::Retry,
+    )
 }

@@ -1,301 +1,345 @@
-//! The clients of a run that use strong keys: they put on condition, count, change several keys as one, and ask again elsewhere under the same number until they know what came of
-//! it, or give up.
+//! Clients for strong keys. They issue conditional puts, increments and transactions, and retry on
+//! other nodes with the same operation ID until the outcome is known or they give up.
 
 use std::{cell::RefCell, time::Duration};
 
-use atoll_antientropy::Reading;
+use atoll_antientropy::ReadValue;
 use atoll_check::{
-    Effect as Left, Event, Op,
-    generator::strong::{self as generator, Seen},
-    history::strong::{Decided, Says, Wants, Wish},
+    FailureEffect as CheckEffect, HistoryEvent, Op,
+    generator::strong::{self as generator, ObservedState},
+    history::strong::{StrongCompletion, StrongInvocation, StrongOperation, StrongResult},
 };
 use atoll_ring::{Epoch, NodeId, QuorumRequest};
 use atoll_transport::CallError;
 use atoll_transport::rng::SeededRng;
 use atoll_wire::{
-    Effect, Envelope, ErrorCode, Failure, Get, Lane, ManyReply, Part, Repair, Reply, Request, Role,
-    StrongWrite, Transact, Write,
+    Channel, Envelope, ErrorCode, Failure, GetRequest, ManyReply, ReadRepairMode, Reply, Request,
+    Role, StrongWrite, TransactRequest, TransactionPart, WriteEffect, WriteRequest,
 };
 use bytes::Bytes;
 
-use crate::{session::CLIENTS_FROM, world::World};
+use crate::{session::CLIENTS_FROM, world::SimWorld};
 
-/// Clients of strong keys in a run.
+/// The number of strong-key clients in a run.
 pub const CLIENTS: u32 = 3;
 
-/// The keys they use. The last one is only counted.
+/// The keys used. The last one is only incremented.
 const KEYS: [&str; 3] = ["strong/a", "strong/b", "strong/n"];
 
-/// How long a client waits beyond the time it gave its request.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// Extra time that a client waits after its request's timeout.
+const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 
-/// How often a request is sent at most.
-const SENT_MAX: u32 = 4;
+/// The maximum number of attempts per request.
+const MAX_ATTEMPTS: u32 = 4;
 
-/// The clients, the first of them with this number. From now on their keys belong to the run.
-pub fn clients(world: &mut World, chance: &mut SeededRng, first: u32) -> Vec<Client> {
+/// Creates the clients, numbered from `first`, and registers their keys with the run.
+pub fn clients(world: &mut SimWorld, rng: &mut SeededRng, first: u32) -> Vec<StrongClient> {
     world.strong_keys = KEYS.map(str::to_owned).to_vec();
-    let pause_ms = chance.of(&[60, 300, 1200]);
-    (0..CLIENTS).map(|index| Client::new(first + index, chance.split(), pause_ms)).collect()
+    let pause_ms = rng.choose(&[60, 300, 1200]);
+    (0..CLIENTS).map(|index| StrongClient::new(first + index, rng.split(), pause_ms)).collect()
 }
 
-/// One client.
-pub struct Client {
+/// A client for strong keys.
+pub struct StrongClient {
     number: u32,
-    chance: SeededRng,
+    rng: SeededRng,
     pause_ms: u64,
     epoch: Epoch,
-    /// How far it has heard that things are, as a token.
-    heard: Bytes,
-    /// What it was told last, and of which key.
-    last: Option<(String, Seen)>,
-    /// The node it asks, if not any.
-    only: Option<NodeId>,
-    /// The token of the lock under which it works.
+    /// The context token from the latest response.
+    progress_token: Bytes,
+    /// The most recently observed key and its state.
+    last: Option<(String, ObservedState)>,
+    /// The coordinator to use, or `None` for a random one.
+    pinned_node: Option<NodeId>,
+    /// The fencing token of the lock that the client holds.
     pub(crate) token: Option<u64>,
 }
 
-/// An answer, or that it is unknown what came of it.
-enum Came {
-    Said(Says),
-    Unknown(Says),
+/// The result of one attempt: a definite or an unknown outcome.
+enum AttemptOutcome {
+    Known(StrongResult),
+    Unknown(StrongResult),
 }
 
-impl Client {
-    pub(crate) fn new(number: u32, chance: SeededRng, pause_ms: u64) -> Self {
-        let (epoch, heard) = (Epoch(0), Bytes::new());
-        Client { number, chance, pause_ms, epoch, heard, last: None, only: None, token: None }
-    }
-
-    /// Asks until the run is over.
-    pub async fn run(mut self, world: &RefCell<World>) {
-        loop {
-            let pause = if self.chance.below(3) == 0 { 3 } else { self.pause_ms };
-            tokio::time::sleep(Duration::from_millis(self.chance.below(pause))).await;
-            if world.borrow().is_over {
-                return;
-            }
-            if self.chance.happens(300) {
-                self.transact(world).await;
-                continue;
-            }
-            let key = self.chance.of(&KEYS).to_owned();
-            let seen = self.last.as_ref().filter(|(of, _)| *of == key).map(|(_, seen)| *seen);
-            let wish = generator::wish(key == KEYS[2], seen, |end| self.chance.below(end));
-            self.ask(world, &key, wish).await;
+impl StrongClient {
+    pub(crate) fn new(number: u32, rng: SeededRng, pause_ms: u64) -> Self {
+        let (epoch, progress_token) = (Epoch(0), Bytes::new());
+        StrongClient {
+            number,
+            rng,
+            pause_ms,
+            epoch,
+            progress_token,
+            last: None,
+            pinned_node: None,
+            token: None,
         }
     }
 
-    /// Sends a request until it is known what came of it, or it has done so often enough. Gives what is known.
-    pub(crate) async fn ask(
+    /// Sends requests until the run ends.
+    pub async fn run(mut self, world: &RefCell<SimWorld>) {
+        loop {
+            let pause = if self.rng.below(3) == 0 { 3 } else { self.pause_ms };
+            tokio::time::sleep(Duration::from_millis(self.rng.below(pause))).await;
+            if world.borrow().is_over {
+                return;
+            }
+            if self.rng.happens(300) {
+                self.transact(world).await;
+                continue;
+            }
+            let key = self.rng.choose(&KEYS).to_owned();
+            let seen =
+                self.last.as_ref().filter(|(last_key, _)| *last_key == key).map(|(_, seen)| *seen);
+            let strong_op =
+                generator::random_operation(key == KEYS[2], seen, |end| self.rng.below(end));
+            self.execute(world, &key, strong_op).await;
+        }
+    }
+
+    /// Sends a request, retrying until its outcome is known or the attempts are exhausted. Returns
+    /// the outcome if it is known.
+    pub(crate) async fn execute(
         &mut self,
-        world: &RefCell<World>,
+        world: &RefCell<SimWorld>,
         key: &str,
-        wish: Wish,
-    ) -> Option<Says> {
+        strong_op: StrongOperation,
+    ) -> Option<StrongResult> {
         let op = {
             let world = &mut world.borrow_mut();
             let (op, at_us) = (world.next_op(), world.recorder.now_us());
             let (session, key, token) = (self.number, key.to_owned(), self.token);
-            let wants = Wants { op, at_us, session, key, wish, with: None, token };
-            world.recorder.event(Event::Wants(wants));
+            let invocation = StrongInvocation {
+                op,
+                at_us,
+                session,
+                key,
+                operation: strong_op,
+                transaction: None,
+                token,
+            };
+            world.recorder.event(HistoryEvent::StrongBegin(invocation));
             op
         };
-        let heard = self.heard.clone(); // all attempts say the same
-        let mut reply = Says::Silence;
+        let progress_token = self.progress_token.clone(); // all attempts send the same token
+        let mut reply = StrongResult::NoResponse;
         let mut is_known = false;
-        for sent in 0..SENT_MAX {
-            match self.send(world, op, key, wish, &heard, sent > 0).await {
-                Came::Said(says) => {
-                    (reply, is_known) = (says, true);
+        for attempt in 0..MAX_ATTEMPTS {
+            match self.send(world, op, key, strong_op, &progress_token, attempt > 0).await {
+                AttemptOutcome::Known(history_reply) => {
+                    (reply, is_known) = (history_reply, true);
                     break;
                 }
-                Came::Unknown(says) => reply = says,
+                AttemptOutcome::Unknown(history_reply) => reply = history_reply,
             }
-            if self.chance.happens(200) {
+            if self.rng.happens(200) {
                 break;
             }
         }
-        if let Some(seen) = Seen::told(op, wish, &reply) {
+        if let Some(seen) = ObservedState::from_reply(op, strong_op, &reply) {
             self.last = Some((key.to_owned(), seen));
         }
         let world = &mut world.borrow_mut();
         let at_us = world.recorder.now_us();
         let known = is_known.then(|| reply.clone());
-        world.recorder.event(Event::Decided(Decided { op, at_us, reply }));
+        world.recorder.event(HistoryEvent::StrongEnd(StrongCompletion { op, at_us, reply }));
         known
     }
 
     async fn send(
         &mut self,
-        world: &RefCell<World>,
+        world: &RefCell<SimWorld>,
         op: Op,
         name: &str,
-        wish: Wish,
-        heard: &Bytes,
+        strong_op: StrongOperation,
+        progress_token: &Bytes,
         tried: bool,
-    ) -> Came {
+    ) -> AttemptOutcome {
         let key = Bytes::copy_from_slice(world.borrow().cluster.locate(name).1.as_bytes());
-        let request = request(op, key, wish, self.token, heard, tried);
+        let request = request(op, key, strong_op, self.token, progress_token, tried);
         match self.call(world, op, name, request).await {
             Some(Ok((epoch, reply))) => {
                 self.epoch = self.epoch.max(epoch);
-                self.hear(&mut world.borrow_mut(), reply, tried)
+                self.on_reply(&mut world.borrow_mut(), reply, tried)
             }
             Some(Err(error)) if error.not_sent() && !tried => {
-                Came::Said(Says::Failed { effect: Left::NotApplied, code: error.to_string() })
+                AttemptOutcome::Known(StrongResult::Failed {
+                    effect: CheckEffect::NotApplied,
+                    code: error.to_string(),
+                })
             }
-            Some(Err(_)) | None => Came::Unknown(Says::Silence),
+            Some(Err(_)) | None => AttemptOutcome::Unknown(StrongResult::NoResponse),
         }
     }
 
-    /// Changes some keys as one, and asks again until it is known what came of it, or it has done so often enough.
-    async fn transact(&mut self, world: &RefCell<World>) {
+    /// Runs a transaction, retrying until its outcome is known or the attempts are exhausted.
+    async fn transact(&mut self, world: &RefCell<SimWorld>) {
         let mut keys = KEYS.to_vec();
-        keys.swap(0, self.chance.below(3) as usize);
-        keys.truncate(2 + self.chance.below(2) as usize);
+        keys.swap(0, self.rng.below(3) as usize);
+        keys.truncate(2 + self.rng.below(2) as usize);
         let (mut parts, mut ops) = (Vec::new(), Vec::new());
         for key in keys {
-            let seen = self.last.as_ref().filter(|(of, _)| *of == key).map(|(_, seen)| *seen);
-            let wish = generator::part(key == KEYS[2], seen, |end| self.chance.below(end));
+            let seen =
+                self.last.as_ref().filter(|(last_key, _)| *last_key == key).map(|(_, seen)| *seen);
+            let strong_op =
+                generator::random_transaction_part(key == KEYS[2], seen, |end| self.rng.below(end));
             let world = &mut world.borrow_mut();
             let (op, at_us) = (world.next_op(), world.recorder.now_us());
             ops.push(op);
             let (session, with) = (self.number, Some(ops[0]));
-            let wants = Wants { op, at_us, session, key: key.to_owned(), wish, with, token: None };
-            world.recorder.event(Event::Wants(wants));
-            let operation = generator::change(op.cast_signed(), wish);
-            parts.push(Part {
+            let invocation = StrongInvocation {
+                op,
+                at_us,
+                session,
+                key: key.to_owned(),
+                operation: strong_op,
+                transaction: with,
+                token: None,
+            };
+            world.recorder.event(HistoryEvent::StrongBegin(invocation));
+            let operation = generator::change(op.cast_signed(), strong_op);
+            parts.push(TransactionPart {
                 key: Bytes::copy_from_slice(world.cluster.locate(key).1.as_bytes()),
-                condition: generator::condition(wish),
+                condition: generator::condition(strong_op),
                 token: 0,
                 operation: operation.map_or_else(Bytes::new, |change| change.encode().into()),
             });
         }
-        let heard = self.heard.clone();
-        let mut says = vec![Says::Silence; parts.len()];
-        for sent in 0..SENT_MAX {
-            let request = Request::Transact(Transact::of(heard.clone(), sent > 0, &parts));
+        let progress_token = self.progress_token.clone();
+        let mut results = vec![StrongResult::NoResponse; parts.len()];
+        for attempt in 0..MAX_ATTEMPTS {
+            let request = Request::Transact(TransactRequest::new(
+                progress_token.clone(),
+                attempt > 0,
+                &parts,
+            ));
             match self.call(world, ops[0], KEYS[0], request).await {
                 Some(Ok((epoch, Reply::Many(replies)))) => {
                     self.epoch = self.epoch.max(epoch);
-                    world.borrow_mut().figures.transactions += 1;
-                    says = self.hear_all(&replies);
+                    world.borrow_mut().stats.transactions += 1;
+                    results = self.transaction_results(&replies);
                     break;
                 }
                 Some(Ok((_, Reply::Failed(failure)))) => {
-                    let is_certain = sent == 0 || failure.code.is_outcome();
-                    let is_undone = failure.effect == Effect::NotApplied && is_certain;
-                    let effect = if is_undone { Left::NotApplied } else { Left::Unknown };
-                    says.fill(Says::Failed { effect, code: failure.code.word().into() });
-                    if is_undone {
+                    let is_certain = attempt == 0 || failure.code.is_outcome();
+                    let is_not_applied = failure.effect == WriteEffect::NotApplied && is_certain;
+                    let effect =
+                        if is_not_applied { CheckEffect::NotApplied } else { CheckEffect::Unknown };
+                    results
+                        .fill(StrongResult::Failed { effect, code: failure.code.as_str().into() });
+                    if is_not_applied {
                         break;
                     }
                 }
-                Some(Ok((_, other))) => panic!("a transaction was answered with {other:?}"),
-                Some(Err(_)) | None => says.fill(Says::Silence),
+                Some(Ok((_, other))) => panic!("unexpected reply to a transaction: {other:?}"),
+                Some(Err(_)) | None => results.fill(StrongResult::NoResponse),
             }
-            if self.chance.happens(200) {
+            if self.rng.happens(200) {
                 break;
             }
         }
         let world = &mut world.borrow_mut();
         let at_us = world.recorder.now_us();
-        for (op, reply) in ops.into_iter().zip(says) {
-            world.recorder.event(Event::Decided(Decided { op, at_us, reply }));
+        for (op, reply) in ops.into_iter().zip(results) {
+            world.recorder.event(HistoryEvent::StrongEnd(StrongCompletion { op, at_us, reply }));
         }
     }
 
-    /// What was said of each key of a transaction that was done.
-    fn hear_all(&mut self, replies: &ManyReply) -> Vec<Says> {
-        let said = |reply| {
+    /// Returns the result for each key of a committed transaction.
+    fn transaction_results(&mut self, replies: &ManyReply) -> Vec<StrongResult> {
+        let to_result = |reply| {
             let Reply::Written(stored) = reply else {
-                let code = "forgotten how".into();
-                return Says::Failed { effect: Left::Unknown, code };
+                let code = "result no longer available".into();
+                return StrongResult::Failed { effect: CheckEffect::Unknown, code };
             };
-            self.heard = stored.context;
-            let agreed = stored.receipt.agreed.expect("the key is strong");
-            match agreed.before {
-                Some(before) => Says::Done { revision: agreed.revision, before, sum: agreed.sum },
-                None => Says::Met { revision: agreed.revision },
+            self.progress_token = stored.context;
+            let commit = stored.receipt.consensus.expect("the key is strong");
+            match commit.previous_revision {
+                Some(before) => {
+                    StrongResult::Done { revision: commit.revision, before, sum: commit.sum }
+                }
+                None => StrongResult::Met { revision: commit.revision },
             }
         };
-        replies.read().expect("a node sends answers").into_iter().map(said).collect()
+        replies.decode_replies().expect("valid replies").into_iter().map(to_result).collect()
     }
 
-    /// Sends a request about a key; nothing, if no answer comes in time.
+    /// Sends a request for a key. Returns `None` on a timeout.
     async fn call(
         &mut self,
-        world: &RefCell<World>,
+        world: &RefCell<SimWorld>,
         op: Op,
         name: &str,
         request: Request,
     ) -> Option<Result<(Epoch, Reply), CallError>> {
-        let timeout_ms = self.chance.of(&[150, 400, 1000, 2000]);
+        let timeout_ms = self.rng.choose(&[150, 400, 1000, 2000]);
         let call = {
             let world = &mut world.borrow_mut();
             let nodes = world.cluster.nodes();
-            let via = self.only.unwrap_or_else(|| self.chance.of(&nodes));
+            let via = self.pinned_node.unwrap_or_else(|| self.rng.choose(&nodes));
             let (bucket, _) = world.cluster.locate(name);
             let envelope = Envelope {
                 epoch: self.epoch,
-                left_ms: timeout_ms,
+                remaining_ms: timeout_ms,
                 operation: op.into(),
                 bucket,
                 trace: false,
                 role: Role::Client,
             };
             let port = world.cluster.network.port(NodeId(CLIENTS_FROM + self.number));
-            port.call(via, Lane::Request, envelope, request)
+            port.call(via, Channel::Request, envelope, request)
         };
-        let patience = Duration::from_millis(timeout_ms.into()) + PATIENCE;
-        tokio::time::timeout(patience, call).await.ok()
+        let timeout = Duration::from_millis(timeout_ms.into()) + RESPONSE_GRACE;
+        tokio::time::timeout(timeout, call).await.ok()
     }
 
-    fn hear(&mut self, world: &mut World, reply: Reply, tried: bool) -> Came {
+    fn on_reply(&mut self, world: &mut SimWorld, reply: Reply, tried: bool) -> AttemptOutcome {
         match reply {
             Reply::Written(stored) => {
-                world.figures.strong_writes += 1;
-                self.heard = stored.context;
-                let agreed = stored.receipt.agreed.expect("the key is strong");
-                Came::Said(Says::Done {
-                    revision: agreed.revision,
-                    before: agreed.before.expect("something was done"),
-                    sum: agreed.sum,
+                world.stats.strong_writes += 1;
+                self.progress_token = stored.context;
+                let commit = stored.receipt.consensus.expect("the key is strong");
+                AttemptOutcome::Known(StrongResult::Done {
+                    revision: commit.revision,
+                    before: commit.previous_revision.expect("a write has a previous revision"),
+                    sum: commit.sum,
                 })
             }
             Reply::Found(found) => {
-                world.figures.strong_reads += 1;
-                self.heard = found.context;
-                let reading = Reading::decode(&found.reading).expect("a node sends readings");
-                let Reading::Strong { revision, value } = reading else {
-                    panic!("a strong key was answered with {reading:?}")
+                world.stats.strong_reads += 1;
+                self.progress_token = found.context;
+                let reading = ReadValue::decode(&found.reading).expect("valid read value");
+                let ReadValue::Strong { revision, value } = reading else {
+                    panic!("unexpected value for a strong key: {reading:?}")
                 };
                 let value = value.map(|value| generator::number(&value));
-                Came::Said(Says::Found { revision, value })
+                AttemptOutcome::Known(StrongResult::Found { revision, value })
             }
-            Reply::Failed(failure) => failed(*failure, tried),
-            other => panic!("a strong key was answered with {other:?}"),
+            Reply::Failed(failure) => failure_outcome(*failure, tried),
+            other => panic!("unexpected reply for a strong key: {other:?}"),
         }
     }
 }
 
-/// Whoever has not done it now says nothing of the attempts before.
-fn failed(failure: Failure, tried: bool) -> Came {
+/// Classifies a failure. "Not applied" on a retry does not rule out that an earlier attempt was
+/// applied.
+fn failure_outcome(failure: Failure, tried: bool) -> AttemptOutcome {
     if failure.code == ErrorCode::ConditionNotMet {
-        let agreed = failure.receipt.and_then(|receipt| receipt.agreed);
-        return Came::Said(Says::NotMet {
-            revision: agreed.expect("it says what is there").revision,
+        let commit = failure.receipt.and_then(|receipt| receipt.consensus);
+        return AttemptOutcome::Known(StrongResult::NotMet {
+            revision: commit.expect("the receipt contains the current revision").revision,
         });
     }
     if failure.code == ErrorCode::TokenTooOld {
-        return Came::Said(Says::Outdated);
+        return AttemptOutcome::Known(StrongResult::Outdated);
     }
-    let code = failure.code.word().into();
+    let code = failure.code.as_str().into();
     match failure.effect {
-        Effect::NotApplied if !tried => Came::Said(Says::Failed { effect: Left::NotApplied, code }),
-        Effect::NotApplied | Effect::Applied(_) | Effect::Unknown => {
-            Came::Unknown(Says::Failed { effect: Left::Unknown, code })
+        WriteEffect::NotApplied if !tried => {
+            AttemptOutcome::Known(StrongResult::Failed { effect: CheckEffect::NotApplied, code })
+        }
+        WriteEffect::NotApplied | WriteEffect::Applied(_) | WriteEffect::Unknown => {
+            AttemptOutcome::Unknown(StrongResult::Failed { effect: CheckEffect::Unknown, code })
         }
     }
 }
@@ -303,34 +347,37 @@ fn failed(failure: Failure, tried: bool) -> Came {
 fn request(
     op: Op,
     key: Bytes,
-    wish: Wish,
+    strong_op: StrongOperation,
     token: Option<u64>,
-    heard: &Bytes,
+    progress_token: &Bytes,
     tried: bool,
 ) -> Request {
     let quorum = QuorumRequest::default();
-    let Some(operation) = generator::change(op.cast_signed(), wish) else {
-        return Request::Get(Get {
+    let Some(operation) = generator::change(op.cast_signed(), strong_op) else {
+        return Request::Get(GetRequest {
             key,
             session: None,
             quorum,
-            repair: Repair::Async,
+            repair: ReadRepairMode::Async,
             newer_than: None,
         });
     };
-    let (write, condition) = (Write::new(key, quorum, &operation), generator::condition(wish));
-    let write = Write { condition, tried, context: heard.clone(), ..write };
+    let (write, condition) =
+        (WriteRequest::new(key, quorum, &operation), generator::condition(strong_op));
+    let write =
+        WriteRequest { condition, is_retry: tried, context: progress_token.clone(), ..write };
     StrongWrite { token: token.unwrap_or(0), ..StrongWrite::from(write) }.into_request()
 }
 
-/// Reads a key through each node. An owner that is asked reads its own record: of damage to it the majorities of the others would not tell.
-pub async fn read(world: &RefCell<World>, key: &str, number: u32) {
-    let mut client = Client::new(number, SeededRng::of_seed(number.into()), 1);
+/// Reads a key through each node. A coordinating owner reads its own record, which detects
+/// corruption that a majority of other owners would hide.
+pub async fn read(world: &RefCell<SimWorld>, key: &str, number: u32) {
+    let mut client = StrongClient::new(number, SeededRng::from_seed(number.into()), 1);
     let nodes = world.borrow().cluster.nodes();
     for node in nodes {
-        client.only = Some(node);
+        client.pinned_node = Some(node);
         for _ in 0..3 {
-            if client.ask(world, key, Wish::Get).await.is_some() {
+            if client.execute(world, key, StrongOperation::Get).await.is_some() {
                 break;
             }
         }
@@ -338,7 +385,7 @@ pub async fn read(world: &RefCell<World>, key: &str, number: u32) {
 }
 
 /// Reads every strong key.
-pub async fn read_all(world: &RefCell<World>, number: u32) {
+pub async fn read_all(world: &RefCell<SimWorld>, number: u32) {
     let keys = world.borrow().strong_keys.clone();
     for key in keys {
         read(world, &key, number).await;

@@ -3,9 +3,9 @@
 use std::{fmt, num::NonZeroU64, time::Duration};
 
 use atoll_ring::NodeId;
-use atoll_wire::faults::{SeededRng, When};
+use atoll_wire::faults::{FaultWindow, Probability};
 
-use super::{NodeFault, links::Shape};
+use super::{NodeFault, links::PartitionShape};
 use crate::stop::Outage;
 
 /// A fault and the nodes that it applies to.
@@ -13,9 +13,9 @@ use crate::stop::Outage;
 /// A parsed fault names its groups by [`Selectors`](crate::Selectors); once they are resolved
 /// against a testnet, each group is a list of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault<Group = Vec<NodeId>> {
+pub struct TestnetFault<Group = Vec<NodeId>> {
     /// What the fault does.
-    pub effect: Effect,
+    pub effect: TestnetFaultEffect,
     /// The affected nodes. Only link faults can have no group or more than one.
     pub groups: Vec<Group>,
     /// Restricts a link fault to one direction, as seen from the first group.
@@ -24,7 +24,7 @@ pub struct Fault<Group = Vec<NodeId>> {
 
 /// The action that a fault performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum TestnetFaultEffect {
     /// Kills, stops, pauses or wipes the nodes.
     Outage(Outage),
     /// Stops the nodes and starts them again.
@@ -53,7 +53,7 @@ pub enum LinkEffect {
     /// Cuts the links between one group and all other nodes.
     Isolate,
     /// Cuts the links in a predefined pattern.
-    Shape(Shape),
+    Shape(PartitionShape),
     /// Delays datagrams.
     Slow {
         /// The mean delay.
@@ -62,13 +62,13 @@ pub enum LinkEffect {
         jitter_ms: u32,
     },
     /// Drops, duplicates and reorders datagrams, each with this probability.
-    Flaky(SeededRng),
+    Flaky(Probability),
     /// Drops datagrams with this probability.
-    Drop(SeededRng),
+    Drop(Probability),
     /// Duplicates datagrams with this probability.
-    Duplicate(SeededRng),
+    Duplicate(Probability),
     /// Reorders datagrams with this probability.
-    Reorder(SeededRng),
+    Reorder(Probability),
     /// Limits the bandwidth to this many bits per second.
     Rate(u64),
     /// Adds the latencies of three regions.
@@ -86,96 +86,106 @@ pub enum Direction {
 
 /// The duration and repetition of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Schedule {
+pub struct FaultTiming {
     /// How long the fault lasts.
     pub duration: Duration,
     /// The time from one start of the fault to the next, if it repeats.
     pub period: Option<Duration>,
 }
 
-impl Schedule {
+impl FaultTiming {
     /// Returns the schedule in absolute times, for a fault that starts at `now_ms`.
     #[must_use]
-    pub fn starting_at(self, now_ms: u64) -> When {
+    pub fn starting_at(self, now_ms: u64) -> FaultWindow {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let until_ms = Some(now_ms.saturating_add(ms(self.duration)));
-        When { from_ms: now_ms, until_ms, every_ms: self.period.map(ms) }
+        FaultWindow { from_ms: now_ms, until_ms, every_ms: self.period.map(ms) }
     }
 }
 
-impl Effect {
+impl TestnetFaultEffect {
     /// Returns the keyword of this effect in the [grammar](super::GRAMMAR).
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Effect::Outage(outage) => outage.word(),
-            Effect::Restart => "restart",
-            Effect::FailWrite(_) => "fail-write",
-            Effect::FailSync(_) => "fail-sync",
-            Effect::Corrupt(_) => "corrupt",
-            Effect::TruncateJournal(_) => "truncate-journal",
-            Effect::ExpireCertificate => "expire-cert",
-            Effect::Node(NodeFault::Free(_)) => "disk-full",
-            Effect::Node(NodeFault::SlowDisk(_)) => "disk-slow",
-            Effect::Node(NodeFault::Clock(..0)) => "clock-behind",
-            Effect::Node(NodeFault::Clock(_)) => "clock-ahead",
-            Effect::Link(LinkEffect::Partition) => "partition",
-            Effect::Link(LinkEffect::Isolate) => "isolate",
-            Effect::Link(LinkEffect::Shape(shape)) => shape.word(),
-            Effect::Link(LinkEffect::Slow { .. }) => "slow",
-            Effect::Link(LinkEffect::Flaky(_)) => "flaky",
-            Effect::Link(LinkEffect::Drop(_)) => "drop",
-            Effect::Link(LinkEffect::Duplicate(_)) => "duplicate",
-            Effect::Link(LinkEffect::Reorder(_)) => "reorder",
-            Effect::Link(LinkEffect::Rate(_)) => "rate",
-            Effect::Link(LinkEffect::Wan3) => "wan3",
+            TestnetFaultEffect::Outage(outage) => outage.as_str(),
+            TestnetFaultEffect::Restart => "restart",
+            TestnetFaultEffect::FailWrite(_) => "fail-write",
+            TestnetFaultEffect::FailSync(_) => "fail-sync",
+            TestnetFaultEffect::Corrupt(_) => "corrupt",
+            TestnetFaultEffect::TruncateJournal(_) => "truncate-journal",
+            TestnetFaultEffect::ExpireCertificate => "expire-cert",
+            TestnetFaultEffect::Node(NodeFault::Free(_)) => "disk-full",
+            TestnetFaultEffect::Node(NodeFault::SlowDisk(_)) => "disk-slow",
+            TestnetFaultEffect::Node(NodeFault::Clock(..0)) => "clock-behind",
+            TestnetFaultEffect::Node(NodeFault::Clock(_)) => "clock-ahead",
+            TestnetFaultEffect::Link(LinkEffect::Partition) => "partition",
+            TestnetFaultEffect::Link(LinkEffect::Isolate) => "isolate",
+            TestnetFaultEffect::Link(LinkEffect::Shape(shape)) => shape.as_str(),
+            TestnetFaultEffect::Link(LinkEffect::Slow { .. }) => "slow",
+            TestnetFaultEffect::Link(LinkEffect::Flaky(_)) => "flaky",
+            TestnetFaultEffect::Link(LinkEffect::Drop(_)) => "drop",
+            TestnetFaultEffect::Link(LinkEffect::Duplicate(_)) => "duplicate",
+            TestnetFaultEffect::Link(LinkEffect::Reorder(_)) => "reorder",
+            TestnetFaultEffect::Link(LinkEffect::Rate(_)) => "rate",
+            TestnetFaultEffect::Link(LinkEffect::Wan3) => "wan3",
         }
     }
 
     /// Returns true if nodes keep this effect in their fault lists and follow its schedule.
     #[must_use]
     pub fn is_listed(self) -> bool {
-        matches!(self, Effect::Node(_) | Effect::Link(_))
+        matches!(self, TestnetFaultEffect::Node(_) | TestnetFaultEffect::Link(_))
     }
 
     /// Returns true if this effect restarts nodes and therefore has no duration.
     #[must_use]
     pub fn is_restart(self) -> bool {
-        matches!(self, Effect::Restart | Effect::FailWrite(_) | Effect::FailSync(_))
+        matches!(
+            self,
+            TestnetFaultEffect::Restart
+                | TestnetFaultEffect::FailWrite(_)
+                | TestnetFaultEffect::FailSync(_)
+        )
     }
 
     /// Formats the argument that follows the nodes, if this effect has one.
     fn argument(self) -> Option<String> {
         let time = |ms| humantime::format_duration(Duration::from_millis(ms)).to_string();
         Some(match self {
-            Effect::FailWrite(number) | Effect::FailSync(number) => number.to_string(),
-            Effect::Corrupt(records) => records.to_string(),
-            Effect::TruncateJournal(bytes) | Effect::Node(NodeFault::Free(bytes @ 1..)) => {
-                bytes.to_string()
+            TestnetFaultEffect::FailWrite(number) | TestnetFaultEffect::FailSync(number) => {
+                number.to_string()
             }
-            Effect::Node(NodeFault::SlowDisk(ms))
-            | Effect::Link(LinkEffect::Slow { delay_ms: ms, jitter_ms: 0 }) => format!("{ms}ms"),
-            Effect::Node(NodeFault::Clock(ms)) => time(ms.unsigned_abs()).replace(' ', ""),
-            Effect::Link(LinkEffect::Slow { delay_ms, jitter_ms }) => {
+            TestnetFaultEffect::Corrupt(records) => records.to_string(),
+            TestnetFaultEffect::TruncateJournal(bytes)
+            | TestnetFaultEffect::Node(NodeFault::Free(bytes @ 1..)) => bytes.to_string(),
+            TestnetFaultEffect::Node(NodeFault::SlowDisk(ms))
+            | TestnetFaultEffect::Link(LinkEffect::Slow { delay_ms: ms, jitter_ms: 0 }) => {
+                format!("{ms}ms")
+            }
+            TestnetFaultEffect::Node(NodeFault::Clock(ms)) => {
+                time(ms.unsigned_abs()).replace(' ', "")
+            }
+            TestnetFaultEffect::Link(LinkEffect::Slow { delay_ms, jitter_ms }) => {
                 format!("{delay_ms}ms±{jitter_ms}ms")
             }
-            Effect::Link(
+            TestnetFaultEffect::Link(
                 LinkEffect::Flaky(probability)
                 | LinkEffect::Drop(probability)
                 | LinkEffect::Duplicate(probability)
                 | LinkEffect::Reorder(probability),
             ) => probability.to_string().replace(' ', ""),
-            Effect::Link(LinkEffect::Rate(bits)) => format!("{}kbit", bits / 1000),
+            TestnetFaultEffect::Link(LinkEffect::Rate(bits)) => format!("{}kbit", bits / 1000),
             _ => return None,
         })
     }
 }
 
-impl Fault {
+impl TestnetFault {
     /// Creates a fault that applies to one group of nodes.
     #[must_use]
-    pub fn new(effect: Effect, nodes: Vec<NodeId>) -> Fault {
-        Fault { effect, groups: vec![nodes], direction: None }
+    pub fn new(effect: TestnetFaultEffect, nodes: Vec<NodeId>) -> TestnetFault {
+        TestnetFault { effect, groups: vec![nodes], direction: None }
     }
 
     /// Returns true if the node is in one of the groups.
@@ -186,20 +196,20 @@ impl Fault {
 
     /// Returns true if both faults name a common node.
     #[must_use]
-    pub fn overlaps(&self, other: &Fault) -> bool {
+    pub fn overlaps(&self, other: &TestnetFault) -> bool {
         self.groups.iter().flatten().any(|node| other.names(*node))
     }
 }
 
 /// Formats the fault in the [grammar](super::GRAMMAR).
-impl fmt::Display for Fault {
+impl fmt::Display for TestnetFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut words = vec![self.effect.name().to_owned()];
+        let mut parts = vec![self.effect.name().to_owned()];
         for group in &self.groups {
-            words.push(group.iter().map(NodeId::to_string).collect::<Vec<_>>().join(","));
+            parts.push(group.iter().map(NodeId::to_string).collect::<Vec<_>>().join(","));
         }
-        words.extend(self.effect.argument());
-        words.extend(self.direction.map(|direction| format!("{direction:?}").to_lowercase()));
-        f.write_str(&words.join(" "))
+        parts.extend(self.effect.argument());
+        parts.extend(self.direction.map(|direction| format!("{direction:?}").to_lowercase()));
+        f.write_str(&parts.join(" "))
     }
 }

@@ -2,9 +2,11 @@
 
 use std::{str::FromStr, time::Duration};
 
-use atoll_wire::faults::SeededRng;
+use atoll_wire::faults::Probability;
 
-use super::{Direction, Effect, Fault, LinkEffect, NodeFault, Schedule, Shape};
+use super::{
+    Direction, FaultTiming, LinkEffect, NodeFault, PartitionShape, TestnetFault, TestnetFaultEffect,
+};
 use crate::{select::Selectors, stop::Outage};
 
 /// The fault grammar, as shown in the help. Errors quote the line of the fault concerned.
@@ -50,34 +52,34 @@ Append `for TIME` to end a fault automatically, or `for TIME every TIME` to repe
 /// Parses a fault and its optional schedule.
 ///
 /// # Errors
-/// Returns a message that names the invalid word and the expected form.
-pub fn parse(words: &[&str]) -> Result<(Fault<Selectors>, Option<Schedule>), String> {
-    let (words, schedule) = match words {
-        [words @ .., "for", duration, "every", period] => {
+/// Returns a message that names the invalid argument and the expected form.
+pub fn parse(parts: &[&str]) -> Result<(TestnetFault<Selectors>, Option<FaultTiming>), String> {
+    let (parts, schedule) = match parts {
+        [parts @ .., "for", duration, "every", period] => {
             let (duration, period) = (time(duration)?, time(period)?);
             if period <= duration {
                 return Err(
                     "the time after `every` must be longer than the time after `for`".into()
                 );
             }
-            (words, Some(Schedule { duration, period: Some(period) }))
+            (parts, Some(FaultTiming { duration, period: Some(period) }))
         }
         [.., "every", _] => return Err("`every` needs a duration: for 5s every 20s".into()),
-        [words @ .., "for", duration] => {
-            (words, Some(Schedule { duration: time(duration)?, period: None }))
+        [parts @ .., "for", duration] => {
+            (parts, Some(FaultTiming { duration: time(duration)?, period: None }))
         }
-        words => (words, None),
+        parts => (parts, None),
     };
-    let (words, direction) = match words {
-        [words @ .., "in"] => (words, Some(Direction::In)),
-        [words @ .., "out"] => (words, Some(Direction::Out)),
-        words => (words, None),
+    let (parts, direction) = match parts {
+        [parts @ .., "in"] => (parts, Some(Direction::In)),
+        [parts @ .., "out"] => (parts, Some(Direction::Out)),
+        parts => (parts, None),
     };
-    let [name, arguments @ ..] = words else { return Err("no fault is given".into()) };
+    let [name, arguments @ ..] = parts else { return Err("no fault is given".into()) };
     let (effect, groups) = effect(name, arguments)?;
     let groups = groups.iter().map(|group| group.parse::<Selectors>());
     let mut groups = groups.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-    let is_link = matches!(effect, Effect::Link(_));
+    let is_link = matches!(effect, TestnetFaultEffect::Link(_));
     if !is_link {
         groups = vec![Selectors(groups.into_iter().flat_map(|group| group.0).collect())];
     }
@@ -88,33 +90,36 @@ pub fn parse(words: &[&str]) -> Result<(Fault<Selectors>, Option<Schedule>), Str
         Some(_) if effect.is_restart() => {
             Err(format!("`{name}` has no duration; to keep a node down, use: stop n2 for 5s"))
         }
-        Some(Schedule { period: Some(_), .. }) if !effect.is_listed() => {
+        Some(FaultTiming { period: Some(_), .. }) if !effect.is_listed() => {
             Err("only network, disk and clock faults can repeat".into())
         }
-        _ => Ok((Fault { effect, groups, direction }, schedule)),
+        _ => Ok((TestnetFault { effect, groups, direction }, schedule)),
     }
 }
 
 /// Parses the effect, and returns it with the arguments that name nodes.
-fn effect<'a>(name: &str, arguments: &'a [&'a str]) -> Result<(Effect, &'a [&'a str]), String> {
-    use Effect::{Link, Node};
+fn effect<'a>(
+    name: &str,
+    arguments: &'a [&'a str],
+) -> Result<(TestnetFaultEffect, &'a [&'a str]), String> {
+    use TestnetFaultEffect::{Link, Node};
     let without_value = match (name, arguments) {
         ("partition", [_, ..]) => Some(Link(LinkEffect::Partition)),
         ("isolate", [_]) => Some(Link(LinkEffect::Isolate)),
-        ("half", []) => Some(Link(LinkEffect::Shape(Shape::Half))),
-        ("minority", []) => Some(Link(LinkEffect::Shape(Shape::Minority))),
-        ("bridge", []) => Some(Link(LinkEffect::Shape(Shape::Bridge))),
-        ("ring", []) => Some(Link(LinkEffect::Shape(Shape::Ring))),
+        ("half", []) => Some(Link(LinkEffect::Shape(PartitionShape::Half))),
+        ("minority", []) => Some(Link(LinkEffect::Shape(PartitionShape::Minority))),
+        ("bridge", []) => Some(Link(LinkEffect::Shape(PartitionShape::Bridge))),
+        ("ring", []) => Some(Link(LinkEffect::Shape(PartitionShape::Ring))),
         ("wan3", []) => Some(Link(LinkEffect::Wan3)),
         ("disk-full", [_]) => Some(Node(NodeFault::Free(0))),
-        ("kill", [_, ..]) => Some(Effect::Outage(Outage::Kill)),
-        ("stop", [_, ..]) => Some(Effect::Outage(Outage::Stop)),
-        ("pause", [_, ..]) => Some(Effect::Outage(Outage::Pause)),
-        ("wipe", [_, ..]) => Some(Effect::Outage(Outage::Wipe)),
-        ("restart", [_, ..]) => Some(Effect::Restart),
-        ("corrupt", [_]) => Some(Effect::Corrupt(1)),
-        ("truncate-journal", [_]) => Some(Effect::TruncateJournal(4096)),
-        ("expire-cert", [_, ..]) => Some(Effect::ExpireCertificate),
+        ("kill", [_, ..]) => Some(TestnetFaultEffect::Outage(Outage::Kill)),
+        ("stop", [_, ..]) => Some(TestnetFaultEffect::Outage(Outage::Stop)),
+        ("pause", [_, ..]) => Some(TestnetFaultEffect::Outage(Outage::Pause)),
+        ("wipe", [_, ..]) => Some(TestnetFaultEffect::Outage(Outage::Wipe)),
+        ("restart", [_, ..]) => Some(TestnetFaultEffect::Restart),
+        ("corrupt", [_]) => Some(TestnetFaultEffect::Corrupt(1)),
+        ("truncate-journal", [_]) => Some(TestnetFaultEffect::TruncateJournal(4096)),
+        ("expire-cert", [_, ..]) => Some(TestnetFaultEffect::ExpireCertificate),
         _ => None,
     };
     if let Some(effect) = without_value {
@@ -133,10 +138,10 @@ fn effect<'a>(name: &str, arguments: &'a [&'a str]) -> Result<(Effect, &'a [&'a 
         ("disk-slow", 1) => Node(NodeFault::SlowDisk(milliseconds(value)?)),
         ("clock-ahead", 1) => Node(NodeFault::Clock(offset_ms()?)),
         ("clock-behind", 1) => Node(NodeFault::Clock(-offset_ms()?)),
-        ("fail-write", 1) => Effect::FailWrite(number(value, 1)?),
-        ("fail-sync", 1) => Effect::FailSync(number(value, 1)?),
-        ("corrupt", 1) => Effect::Corrupt(number(value, 1)?),
-        ("truncate-journal", 1) => Effect::TruncateJournal(number(value, 1)?),
+        ("fail-write", 1) => TestnetFaultEffect::FailWrite(number(value, 1)?),
+        ("fail-sync", 1) => TestnetFaultEffect::FailSync(number(value, 1)?),
+        ("corrupt", 1) => TestnetFaultEffect::Corrupt(number(value, 1)?),
+        ("truncate-journal", 1) => TestnetFaultEffect::TruncateJournal(number(value, 1)?),
         _ => return Err(usage(name)),
     };
     Ok((effect, groups))
@@ -184,12 +189,12 @@ fn delay(text: &str) -> Result<LinkEffect, String> {
     Ok(LinkEffect::Slow { delay_ms, jitter_ms })
 }
 
-fn probability(text: &str) -> Result<SeededRng, String> {
+fn probability(text: &str) -> Result<Probability, String> {
     let number = match text.strip_suffix('%') {
         Some(percent) => percent.trim().parse::<f64>().map(|number| number / 100.0),
         None => text.parse::<f64>(),
     };
-    number.ok().and_then(|number| SeededRng::try_from(number).ok()).ok_or_else(|| {
+    number.ok().and_then(|number| Probability::try_from(number).ok()).ok_or_else(|| {
         format!("invalid probability {text:?}: expected e.g. 5% or 0.05, above 0 and up to 100%")
     })
 }

@@ -1,88 +1,92 @@
 //! Translates a link fault into rules for each node. This module performs no I/O.
 //!
-//! A fault of a link is borne by its sender. So a partition becomes rules on both sides of every cut, and a cut in one
-//! direction rules on one side.
+//! The sender applies a link fault. A partition therefore becomes rules on both sides of every cut,
+//! and a one-way cut becomes rules on one side.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use atoll_ring::NodeId;
 use atoll_wire::{
     FaultList,
-    faults::{LinkFault, When},
+    faults::{FaultWindow, LinkFault},
 };
 
-use super::{Direction, Effect, Fault, LinkEffect};
+use super::{Direction, LinkEffect, TestnetFault, TestnetFaultEffect};
 
-/// A node as far as a wish is concerned: its name and its zone.
-pub type Named = (NodeId, String);
+/// A node ID and its zone.
+pub type ZonedNode = (NodeId, String);
 
-/// A partition by its shape, in Jepsen's words.
+/// A predefined network partition, named as in Jepsen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
-    /// Each node hears a majority, and no two hear the same.
+pub enum PartitionShape {
+    /// Each node reaches a different majority.
     Ring,
-    /// The first half and the rest, which has one more where the number is odd.
+    /// Two halves. With an odd number of nodes, the second half is larger.
     Half,
-    /// Two halves, and one node between that hears both.
+    /// Two halves, and one node that reaches both.
     Bridge,
     /// Fewer than a third, and at least one, are cut off.
     Minority,
 }
 
-/// Why a wish cannot be.
+/// The reason why a link fault does not fit the testnet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WishError {
+pub enum LinkPlanError {
     /// No such node.
-    #[error("there is no node {0}")]
+    #[error("unknown node {0}")]
     Unknown(NodeId),
     /// A node in two groups.
-    #[error("{0} is in two groups, and a node can be on one side only")]
+    #[error("{0} is in more than one group")]
     TwoGroups(NodeId),
     /// All nodes are in one group.
-    #[error("all nodes are in one group: that cuts nothing")]
+    #[error("all nodes are in one group, so no link would be cut")]
     OneGroup,
     /// A link from a node to itself.
-    #[error("a link is between two nodes, and {0} is named twice")]
+    #[error("{0} is on both ends of the link")]
     Same(NodeId),
-    /// More than two nodes for a link.
-    #[error("{0} groups of nodes are named: a link is between two")]
+    /// More than two groups for a link.
+    #[error("expected at most two groups of nodes for a link, got {0}")]
     TooManyNodes(usize),
     /// Too few nodes for the shape.
-    #[error("{shape} needs at least {needed} nodes, and there are {there}")]
+    #[error("{shape} needs at least {needed} nodes, but the testnet has {available}")]
     TooFew {
-        /// Which shape.
+        /// The name of the fault.
         shape: &'static str,
-        /// How many it needs.
+        /// The required number of nodes.
         needed: usize,
-        /// How many there are.
-        there: usize,
+        /// The actual number of nodes.
+        available: usize,
     },
 }
 
-/// What each node bears, and what it bore before that goes.
+/// The link rules to add to each node, and the existing rules that they replace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
-    /// The rules of each node that has some.
+pub struct LinkPlan {
+    /// The new rules, by node.
     pub rules: BTreeMap<NodeId, Vec<LinkFault>>,
-    /// Rules of this name go from all nodes; without links named all of them, else those of these links.
+    /// The name of the rules to remove, and the links to remove them from (`None` for all links).
     replaced: (&'static str, Option<BTreeSet<(NodeId, NodeId)>>),
 }
 
-impl Fault {
+impl TestnetFault {
     /// Computes the link rules of each node. The plan is empty unless this is a link fault.
     ///
     /// # Errors
-    /// The fault does not fit these nodes; see [`WishError`].
-    pub fn plan(&self, nodes: &[Named], when: Option<When>) -> Result<Plan, WishError> {
+    /// The fault does not fit these nodes; see [`LinkPlanError`].
+    pub fn plan(
+        &self,
+        nodes: &[ZonedNode],
+        when: Option<FaultWindow>,
+    ) -> Result<LinkPlan, LinkPlanError> {
         let name = self.effect.name();
-        let Effect::Link(effect) = self.effect else {
-            return Ok(Plan { rules: BTreeMap::new(), replaced: (name, None) });
+        let TestnetFaultEffect::Link(effect) = self.effect else {
+            return Ok(LinkPlan { rules: BTreeMap::new(), replaced: (name, None) });
         };
         let ids: Vec<NodeId> = nodes.iter().map(|(id, _)| *id).collect();
         if let Some(unknown) = self.groups.iter().flatten().find(|node| !ids.contains(node)) {
-            return Err(WishError::Unknown(*unknown));
+            return Err(LinkPlanError::Unknown(*unknown));
         }
-        let mut rule = LinkFault { when, ..LinkFault::to(NodeId(0), name) };
+        let mut rule = LinkFault { when, ..LinkFault::new(NodeId(0), name) };
         match effect {
             LinkEffect::Partition | LinkEffect::Isolate => {
                 return Ok(cuts(&self.directed(between_groups(&self.groups, &ids)?), when));
@@ -105,9 +109,9 @@ impl Fault {
         }
         let links = self.directed(selected_links(&self.groups, &ids)?);
         if links.is_empty() {
-            return Err(WishError::TooFew { shape: name, needed: 2, there: nodes.len() });
+            return Err(LinkPlanError::TooFew { shape: name, needed: 2, available: nodes.len() });
         }
-        Ok(Plan { rules: rules(&rule, &links), replaced: (name, Some(links)) })
+        Ok(LinkPlan { rules: rules(&rule, &links), replaced: (name, Some(links)) })
     }
 
     /// Keeps only the links in the direction of this fault.
@@ -122,8 +126,8 @@ impl Fault {
     }
 }
 
-impl Plan {
-    /// Puts a node's part into its list: what is replaced goes, and what is over by now.
+impl LinkPlan {
+    /// Updates a node's list: removes replaced and expired rules, and adds the new ones.
     pub fn apply(&self, node: NodeId, list: &mut FaultList, now_ms: u64) {
         let (name, links) = &self.replaced;
         let is_replaced = |rule: &LinkFault| {
@@ -135,19 +139,20 @@ impl Plan {
     }
 }
 
-/// Whether a rule has ended for good.
+/// Returns true if a rule has expired and will not repeat.
 #[must_use]
 pub fn is_over(rule: &LinkFault, now_ms: u64) -> bool {
-    rule.when.is_some_and(|when| !when.is_at(now_ms) && when.changes_after(now_ms).is_none())
+    rule.when
+        .is_some_and(|when| !when.is_active_at(now_ms) && when.next_change_after(now_ms).is_none())
 }
 
-/// Rules that cut these links. They take the place of every earlier cut.
-fn cuts(links: &BTreeSet<(NodeId, NodeId)>, when: Option<When>) -> Plan {
-    let cut = LinkFault { cut: true, when, ..LinkFault::to(NodeId(0), PARTITION) };
-    Plan { rules: rules(&cut, links), replaced: (PARTITION, None) }
+/// Returns a plan that cuts the given links and replaces all earlier cuts.
+fn cuts(links: &BTreeSet<(NodeId, NodeId)>, when: Option<FaultWindow>) -> LinkPlan {
+    let cut = LinkFault { cut: true, when, ..LinkFault::new(NodeId(0), PARTITION) };
+    LinkPlan { rules: rules(&cut, links), replaced: (PARTITION, None) }
 }
 
-/// The same fault on each of these links.
+/// Returns rules that apply the same fault to each link.
 fn rules(
     fault: &LinkFault,
     links: &BTreeSet<(NodeId, NodeId)>,
@@ -162,68 +167,73 @@ fn rules(
 fn between_groups(
     groups: &[Vec<NodeId>],
     nodes: &[NodeId],
-) -> Result<BTreeSet<(NodeId, NodeId)>, WishError> {
+) -> Result<BTreeSet<(NodeId, NodeId)>, LinkPlanError> {
     let mut side: BTreeMap<NodeId, usize> = BTreeMap::new();
     for (number, group) in groups.iter().enumerate() {
         for node in group {
             if side.insert(*node, number).is_some() {
-                return Err(WishError::TwoGroups(*node));
+                return Err(LinkPlanError::TwoGroups(*node));
             }
         }
     }
     let side = |node: &NodeId| side.get(node).copied().unwrap_or(groups.len());
     let cuts: BTreeSet<_> = pairs(nodes).filter(|(a, b)| side(a) != side(b)).collect();
-    if cuts.is_empty() { Err(WishError::OneGroup) } else { Ok(cuts) }
+    if cuts.is_empty() { Err(LinkPlanError::OneGroup) } else { Ok(cuts) }
 }
 
-impl Shape {
-    /// The word for it.
+impl PartitionShape {
+    /// Returns the keyword in the fault grammar.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Shape::Ring => "ring",
-            Shape::Half => "half",
-            Shape::Bridge => "bridge",
-            Shape::Minority => "minority",
+            PartitionShape::Ring => "ring",
+            PartitionShape::Half => "half",
+            PartitionShape::Bridge => "bridge",
+            PartitionShape::Minority => "minority",
         }
     }
 
-    /// Fewer nodes make another shape.
-    fn needs(self) -> usize {
+    /// Returns the minimum number of nodes for this shape.
+    fn min_nodes(self) -> usize {
         match self {
-            Shape::Half | Shape::Minority => 2,
-            Shape::Bridge => 3,
-            Shape::Ring => 4,
+            PartitionShape::Half | PartitionShape::Minority => 2,
+            PartitionShape::Bridge => 3,
+            PartitionShape::Ring => 4,
         }
     }
 
-    /// Links that are cut, of these nodes in this order.
-    fn cuts(self, nodes: &[NodeId]) -> Result<BTreeSet<(NodeId, NodeId)>, WishError> {
-        let there = nodes.len();
-        if there < self.needs() {
-            return Err(WishError::TooFew { shape: self.word(), needed: self.needs(), there });
+    /// Returns the links to cut, given the nodes in order.
+    fn cuts(self, nodes: &[NodeId]) -> Result<BTreeSet<(NodeId, NodeId)>, LinkPlanError> {
+        let available = nodes.len();
+        if available < self.min_nodes() {
+            return Err(LinkPlanError::TooFew {
+                shape: self.as_str(),
+                needed: self.min_nodes(),
+                available,
+            });
         }
-        // of each two places in the row: do those who stand there hear each other?
-        let hear = |one: usize, other: usize| -> bool {
+        // Whether the nodes at two positions remain connected.
+        let are_connected = |one: usize, other: usize| -> bool {
             match self {
-                Shape::Half => (one < there / 2) == (other < there / 2),
-                Shape::Minority => {
-                    let few = ((there - 1) / 3).max(1);
+                PartitionShape::Half => (one < available / 2) == (other < available / 2),
+                PartitionShape::Minority => {
+                    let few = ((available - 1) / 3).max(1);
                     (one < few) == (other < few)
                 }
-                Shape::Bridge => {
-                    let bridge = (there - 1) / 2;
+                PartitionShape::Bridge => {
+                    let bridge = (available - 1) / 2;
                     one == bridge || other == bridge || (one < bridge) == (other < bridge)
                 }
-                Shape::Ring => {
+                PartitionShape::Ring => {
                     let apart = one.abs_diff(other);
-                    // a majority without oneself, half of it on either side
-                    apart.min(there - apart) <= (there / 2).div_ceil(2)
+                    // Enough neighbors for a majority, half of them on each side.
+                    apart.min(available - apart) <= (available / 2).div_ceil(2)
                 }
             }
         };
-        let place = |node: &NodeId| nodes.iter().position(|other| other == node).unwrap_or(there);
-        Ok(pairs(nodes).filter(|(a, b)| !hear(place(a), place(b))).collect())
+        let position =
+            |node: &NodeId| nodes.iter().position(|other| other == node).unwrap_or(available);
+        Ok(pairs(nodes).filter(|(a, b)| !are_connected(position(a), position(b))).collect())
     }
 }
 
@@ -231,52 +241,54 @@ impl Shape {
 fn selected_links(
     groups: &[Vec<NodeId>],
     nodes: &[NodeId],
-) -> Result<BTreeSet<(NodeId, NodeId)>, WishError> {
+) -> Result<BTreeSet<(NodeId, NodeId)>, LinkPlanError> {
     let (one, other) = match groups {
         [] => (nodes, nodes),
         [group] => (&group[..], nodes),
         [one, other] => match one.iter().find(|node| other.contains(node)) {
-            Some(node) => return Err(WishError::Same(*node)),
+            Some(node) => return Err(LinkPlanError::Same(*node)),
             None => (&one[..], &other[..]),
         },
-        _ => return Err(WishError::TooManyNodes(groups.len())),
+        _ => return Err(LinkPlanError::TooManyNodes(groups.len())),
     };
     let connects = |from, to| one.contains(&from) && other.contains(&to);
     Ok(pairs(nodes).filter(|&(from, to)| connects(from, to) || connects(to, from)).collect())
 }
 
-/// The latencies of three regions, as between Virginia, Ireland and Tokyo: half a round trip each way. Nodes stand in the
-/// region of their zone if there are three zones, else they are dealt out in turn.
-fn wan3(nodes: &[Named], when: Option<When>) -> Result<Plan, WishError> {
+/// Plans one-way delays between three regions, modeled on Virginia, Ireland and Tokyo. With exactly
+/// three zones, each zone is a region. Otherwise nodes are assigned round-robin.
+fn wan3(nodes: &[ZonedNode], when: Option<FaultWindow>) -> Result<LinkPlan, LinkPlanError> {
     if nodes.len() < 2 {
-        return Err(WishError::TooFew { shape: WAN3, needed: 2, there: nodes.len() });
+        return Err(LinkPlanError::TooFew { shape: WAN3, needed: 2, available: nodes.len() });
     }
     let zones: BTreeSet<&str> = nodes.iter().map(|(_, zone)| zone.as_str()).collect();
     let region = |index: usize, zone: &str| match zones.len() {
         3 => zones.iter().position(|other| *other == zone).unwrap_or(0),
         _ => index % 3,
     };
-    let placed: Vec<(NodeId, usize)> = nodes
+    let regions: Vec<(NodeId, usize)> = nodes
         .iter()
         .enumerate()
         .map(|(index, (node, zone))| (*node, region(index, zone)))
         .collect();
     let mut rules: BTreeMap<NodeId, Vec<LinkFault>> = BTreeMap::new();
-    for (from, here) in &placed {
-        for (to, there) in placed.iter().filter(|(to, there)| to != from && there != here) {
-            let (delay_ms, jitter_ms) = ONE_WAY_MS[here + there - 1];
+    for (from, from_region) in &regions {
+        for (to, to_region) in
+            regions.iter().filter(|(to, to_region)| to != from && to_region != from_region)
+        {
+            let (delay_ms, jitter_ms) = ONE_WAY_MS[from_region + to_region - 1];
             let (delay_ms, jitter_ms) = (Some(delay_ms), Some(jitter_ms));
-            let rule = LinkFault { delay_ms, jitter_ms, when, ..LinkFault::to(*to, WAN3) };
+            let rule = LinkFault { delay_ms, jitter_ms, when, ..LinkFault::new(*to, WAN3) };
             rules.entry(*from).or_default().push(rule);
         }
     }
-    Ok(Plan { rules, replaced: (WAN3, None) })
+    Ok(LinkPlan { rules, replaced: (WAN3, None) })
 }
 
-/// Between the first and second region, the first and third, the second and third: delay and jitter.
+/// Delay and jitter between regions 1 and 2, 1 and 3, and 2 and 3.
 const ONE_WAY_MS: [(u32, u32); 3] = [(35, 2), (75, 4), (105, 5)];
 
-/// Every link: each ordered pair of different nodes.
+/// Returns all directed links: each ordered pair of distinct nodes.
 fn pairs(nodes: &[NodeId]) -> impl Iterator<Item = (NodeId, NodeId)> + '_ {
     nodes.iter().flat_map(move |from| {
         nodes.iter().filter(move |to| *to != from).map(move |to| (*from, *to))

@@ -1,8 +1,8 @@
-//! Whoever carries out a plan: does each step when its time has come, undoes it when it is over, and tells what was done.
+//! Executes a torture plan: injects each fault on schedule, heals it when it ends and reports both.
 //!
-//! The plan's times count from the beginning. A wipe waits until the cluster is well, and all that comes after it is put off by
-//! as long; what does not fit into the time any more is left out. A node that ends though nobody ended it is a finding: it is
-//! told, with its last words, and started again.
+//! A wipe waits until the cluster is healthy, which delays all later steps. Steps that no longer
+//! fit into the run are skipped. A node that exits unexpectedly is reported with its last log lines
+//! and restarted.
 
 use std::time::Duration;
 
@@ -12,239 +12,253 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{
     FaultKind, lists,
-    plan::{Plan, Step},
-    well::{self, names},
+    plan::{TorturePlan, TortureStep},
+    readiness::{self, names},
 };
 use crate::{
-    event::Event,
-    faults::{self, Effect, Fault, FaultError},
+    event::TestnetEvent,
+    faults::{self, FaultError, TestnetFault, TestnetFaultEffect},
     files::FileError,
-    node::Node,
+    node::TestnetNode,
     start::{self, Launcher, StartError},
     stop::{self, Outage},
-    testnet::{Lock, OpenError, Testnet},
+    testnet::{Testnet, TestnetLock, TestnetOpenError},
 };
 
-/// Something that happened, for whoever shows and records it.
+/// A progress event of the fault runner.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said {
-    /// Of which kind the fault is that has begun; none: something was healed, or put off.
+pub struct FaultEvent {
+    /// The kind of the injected fault. `None` for other events, such as healing or a delay.
     pub kind: Option<FaultKind>,
-    /// In a few words.
+    /// A short description.
     pub text: String,
 }
 
-/// A node that ended though nobody had ended it.
+/// A node process that exited without being stopped or killed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ended {
-    /// Which node.
+pub struct UnexpectedExit {
+    /// The node.
     pub node: NodeId,
-    /// Its last lines.
+    /// The last lines of its log.
     pub last_lines: Vec<String>,
 }
 
-/// Why a plan cannot be carried out, or not undone.
+/// An error from injecting or healing faults.
 #[derive(Debug, thiserror::Error)]
 pub enum TortureError {
-    /// A process or a file.
+    /// A process or file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A node does not start, or did not become ready in the end.
+    /// A node did not start or did not become ready after the run.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// Somebody else starts and stops nodes of this testnet, and does not stop doing it.
+    /// The testnet's lock could not be acquired.
     #[error(transparent)]
-    Open(#[from] OpenError),
-    /// Nobody can be asked how the cluster is.
+    Open(#[from] TestnetOpenError),
+    /// The cluster's health cannot be queried.
     #[error(transparent)]
-    Well(#[from] well::WellError),
-    /// A node cannot be told of its faults.
+    Readiness(#[from] readiness::ReadinessError),
+    /// A node's fault list cannot be updated.
     #[error(transparent)]
     Fault(#[from] FaultError),
 }
 
-/// Carries out a plan on a testnet all of whose nodes run.
+/// Executes a plan on a testnet whose nodes are all running.
 pub struct FaultRunner<'a> {
     testnet: &'a Testnet,
     launcher: &'a Launcher,
-    nodes: Vec<Node>,
-    /// What is going on.
-    lasting: Vec<Fault>,
-    began: Instant,
-    /// By how much everything is put off.
-    late: Duration,
-    /// When the last thing was broken or healed.
-    calm_since: Instant,
-    ended: Vec<Ended>,
-    /// Hears of each deed.
-    hear: Box<dyn FnMut(Said) + 'a>,
+    nodes: Vec<TestnetNode>,
+    /// The active faults.
+    active: Vec<TestnetFault>,
+    started_at: Instant,
+    /// The accumulated delay of the schedule.
+    delay: Duration,
+    /// The last time a fault was injected or healed.
+    last_change: Instant,
+    unexpected_exits: Vec<UnexpectedExit>,
+    /// Receives progress events.
+    on_event: Box<dyn FnMut(FaultEvent) + 'a>,
 }
 
 impl<'a> FaultRunner<'a> {
-    /// Begins now, and tells `hear` what is done.
-    pub fn new(testnet: &'a Testnet, launcher: &'a Launcher, hear: impl FnMut(Said) + 'a) -> Self {
+    /// Creates a runner whose schedule starts now and which reports progress to `on_event`.
+    pub fn new(
+        testnet: &'a Testnet,
+        launcher: &'a Launcher,
+        on_event: impl FnMut(FaultEvent) + 'a,
+    ) -> Self {
         let now = Instant::now();
         FaultRunner {
             testnet,
             launcher,
             nodes: testnet.nodes(),
-            lasting: Vec::new(),
-            began: now,
-            late: Duration::ZERO,
-            calm_since: now,
-            ended: Vec::new(),
-            hear: Box::new(hear),
+            active: Vec::new(),
+            started_at: now,
+            delay: Duration::ZERO,
+            last_change: now,
+            unexpected_exits: Vec::new(),
+            on_event: Box::new(on_event),
         }
     }
 
-    /// Does what the plan says, for so long or until dropped; then [`FaultRunner::undo`] everything that lasts.
+    /// Executes the plan for `length` or until the future is dropped. Call [`FaultRunner::undo`]
+    /// afterwards.
     ///
     /// # Errors
     /// See [`TortureError`].
-    pub async fn carry_out(&mut self, plan: &Plan, length: Duration) -> Result<(), TortureError> {
-        let end = self.began + length;
-        let mut coming = plan.steps.iter().peekable();
-        let mut lasting: Vec<(Instant, &Step)> = Vec::new();
+    pub async fn run_plan(
+        &mut self,
+        plan: &TorturePlan,
+        length: Duration,
+    ) -> Result<(), TortureError> {
+        let end = self.started_at + length;
+        let mut upcoming = plan.steps.iter().peekable();
+        let mut active: Vec<(Instant, &TortureStep)> = Vec::new();
         loop {
-            let over = lasting.iter().map(|(until, _)| *until).min();
-            // whatever began late lasts longer than planned
-            let next = coming.peek().filter(|step| step.may_begin_beside(&lasting));
-            let next = next.map(|step| self.began + step.at + self.late);
+            let over = active.iter().map(|(until, _)| *until).min();
+            // A fault that started late also ends late, so the next step may have to wait for it.
+            let next = upcoming.peek().filter(|step| step.is_compatible_with(&active));
+            let next = next.map(|step| self.started_at + step.at + self.delay);
             let moment = over.into_iter().chain(next).min().unwrap_or(end).min(end);
-            let look = Instant::now() + LOOK_AFTER;
-            sleep_until(moment.min(look)).await;
-            self.look_after_all().await?;
+            let next_check = Instant::now() + CHECK_INTERVAL;
+            sleep_until(moment.min(next_check)).await;
+            self.restart_crashed_nodes().await?;
             let now = Instant::now();
             if now >= end {
                 return Ok(());
             }
-            for (_, step) in lasting.extract_if(.., |(until, _)| *until <= now) {
+            for (_, step) in active.extract_if(.., |(until, _)| *until <= now) {
                 self.heal(&step.fault).await?;
             }
             if next.is_some_and(|next| next <= now) {
-                let step = coming.next().expect("it was looked at");
-                if step.kind.takes_data() && !self.wait_until_well(end, step).await? {
+                let step = upcoming.next().expect("peek returned a step");
+                if step.kind.destroys_data() && !self.wait_until_healthy(end, step).await? {
                     continue;
                 }
-                if Instant::now() + step.lasts >= end {
-                    self.say(format!("{step}: no time is left for it"));
+                if Instant::now() + step.duration >= end {
+                    self.report(format!("{step}: skipped, not enough time left"));
                     continue;
                 }
-                self.harm(step).await?;
-                lasting.push((Instant::now() + step.lasts, step));
+                self.inject(step).await?;
+                active.push((Instant::now() + step.duration, step));
             }
         }
     }
 
-    /// Heals everything, starts everybody, and waits until all are ready.
+    /// Heals all faults, starts all nodes and waits until they are ready.
     ///
     /// # Errors
-    /// See [`TortureError`]; a node that does not become ready is a finding.
+    /// See [`TortureError`]. A node that does not become ready indicates a bug.
     pub async fn undo(&mut self) -> Result<(), TortureError> {
         let _lock = self.lock().await?;
         stop::resume(&self.nodes, &mut |_| {})?;
-        let over = std::mem::take(&mut self.lasting);
+        let over = std::mem::take(&mut self.active);
         if over.iter().any(|fault| fault.effect.is_listed()) {
-            self.tell_all().await?; // before anybody is waited for: who is cut off may not become ready
+            self.push_fault_lists().await?; // first, because an isolated node may never become ready
         }
-        let mut heard = Vec::new();
-        let mut hear = |event| {
-            if let Event::Ready { node, after: Some(_) } = event {
-                heard.push(node.to_string());
+        let mut restarted = Vec::new();
+        let mut on_event = |event| {
+            if let TestnetEvent::Ready { node, after: Some(_) } = event {
+                restarted.push(node.to_string());
             }
         };
         let forever = std::future::pending();
-        start::start(self.testnet, self.launcher, self.nodes.clone(), forever, &mut hear).await?;
-        let started = match heard.is_empty() {
+        start::start(self.testnet, self.launcher, self.nodes.clone(), forever, &mut on_event)
+            .await?;
+        let started = match restarted.is_empty() {
             true => String::new(),
-            false => format!("; {} started", heard.join(" ")),
+            false => format!("; {} started", restarted.join(" ")),
         };
-        self.say(format!("all is healed{started}"));
+        self.report(format!("all faults healed{started}"));
         Ok(())
     }
 
-    /// Tells everybody of the faults that last.
-    async fn tell_all(&self) -> Result<(), TortureError> {
+    /// Updates the fault list of every node to match the active faults.
+    async fn push_fault_lists(&self) -> Result<(), TortureError> {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
-        let put = |node, list: &mut FaultList| lists::put(list, node, &ids, &self.lasting);
+        let put = |node, list: &mut FaultList| lists::put(list, node, &ids, &self.active);
         faults::change_within(self.launcher.ready_limit, self.testnet, &self.nodes, put).await?;
         Ok(())
     }
 
-    /// Who ended by itself.
+    /// Returns the unexpected exits.
     #[must_use]
-    pub fn ended(self) -> Vec<Ended> {
-        self.ended
+    pub fn unexpected_exits(self) -> Vec<UnexpectedExit> {
+        self.unexpected_exits
     }
 
-    /// Tells of something that is no new fault.
-    fn say(&mut self, text: String) {
-        (self.hear)(Said { kind: None, text });
+    /// Reports an event that is not a new fault.
+    fn report(&mut self, text: String) {
+        (self.on_event)(FaultEvent { kind: None, text });
     }
 
-    async fn harm(&mut self, step: &Step) -> Result<(), TortureError> {
+    async fn inject(&mut self, step: &TortureStep) -> Result<(), TortureError> {
         let _lock = self.lock().await?;
-        (self.hear)(Said { kind: Some(step.kind), text: step.to_string() });
-        self.lasting.push(step.fault.clone());
-        if let Effect::Outage(outage) = step.fault.effect {
-            let nodes = self.of(&step.fault);
+        (self.on_event)(FaultEvent { kind: Some(step.kind), text: step.to_string() });
+        self.active.push(step.fault.clone());
+        if let TestnetFaultEffect::Outage(outage) = step.fault.effect {
+            let nodes = self.nodes_of(&step.fault);
             outage.begin(&nodes, self.launcher, &mut |_| {}).await?;
         } else {
-            self.tell_all().await?;
+            self.push_fault_lists().await?;
         }
-        self.calm_since = Instant::now();
+        self.last_change = Instant::now();
         Ok(())
     }
 
-    async fn heal(&mut self, fault: &Fault) -> Result<(), TortureError> {
+    async fn heal(&mut self, fault: &TestnetFault) -> Result<(), TortureError> {
         let _lock = self.lock().await?;
-        self.lasting.retain(|other| other != fault);
-        let text = if let Effect::Outage(outage) = fault.effect {
-            // nobody waits: what it means to come up among others that are down is part of the torture
-            outage.end(self.testnet, self.launcher, &self.of(fault))?;
+        self.active.retain(|other| other != fault);
+        let text = if let TestnetFaultEffect::Outage(outage) = fault.effect {
+            // Do not wait for readiness: starting while other nodes are down is part of the test.
+            outage.end(self.testnet, self.launcher, &self.nodes_of(fault))?;
             let done = if outage == Outage::Pause { "resumed" } else { "started" };
             format!("{} {done}", names(&fault.groups.concat()))
         } else {
-            self.tell_all().await?;
-            format!("{fault} is over")
+            self.push_fault_lists().await?;
+            format!("{fault} healed")
         };
-        self.calm_since = Instant::now();
-        self.say(text);
+        self.last_change = Instant::now();
+        self.report(text);
         Ok(())
     }
 
-    /// Waits until a disk may be lost. `false`: that did not come about in time.
-    async fn wait_until_well(&mut self, end: Instant, step: &Step) -> Result<bool, TortureError> {
-        let began = Instant::now();
-        let until = (began + WELL_LIMIT).min(end);
-        let mut told = String::new();
+    /// Waits until the cluster can tolerate the loss of a disk. Returns false on timeout.
+    async fn wait_until_healthy(
+        &mut self,
+        end: Instant,
+        step: &TortureStep,
+    ) -> Result<bool, TortureError> {
+        let started_at = Instant::now();
+        let until = (started_at + HEALTH_TIMEOUT).min(end);
+        let mut last_problem = String::new();
         loop {
-            let amiss = well::amiss(self.testnet, self.calm_since.elapsed()).await?;
-            self.look_after_all().await?;
-            let Some(amiss) = amiss else { break };
+            let problem = readiness::find_problem(self.testnet, self.last_change.elapsed()).await?;
+            self.restart_crashed_nodes().await?;
+            let Some(problem) = problem else { break };
             if Instant::now() >= until {
-                self.say(format!(
-                    "{step}: left out, because after {:.0?} {amiss}",
-                    began.elapsed()
+                self.report(format!(
+                    "{step}: skipped after waiting {:.0?}: {problem}",
+                    started_at.elapsed()
                 ));
-                self.late += began.elapsed();
+                self.delay += started_at.elapsed();
                 return Ok(false);
             }
-            if told.is_empty() {
-                self.say(format!("{step}: waits, because {amiss}"));
+            if last_problem.is_empty() {
+                self.report(format!("{step}: waiting: {problem}"));
             }
-            told = amiss;
-            sleep_until((Instant::now() + WELL_PAUSE).min(until)).await;
+            last_problem = problem;
+            sleep_until((Instant::now() + HEALTH_POLL_INTERVAL).min(until)).await;
         }
-        self.late += began.elapsed();
+        self.delay += started_at.elapsed();
         Ok(true)
     }
 
-    /// Looks whether everybody does what it should.
-    async fn look_after_all(&mut self) -> Result<(), TortureError> {
-        let is_out = |node: &Node| {
-            let mut lasting = self.lasting.iter().filter(|fault| fault.names(node.id));
-            lasting.any(|fault| !fault.effect.is_listed())
+    /// Records and restarts nodes that have exited unexpectedly.
+    async fn restart_crashed_nodes(&mut self) -> Result<(), TortureError> {
+        let is_out = |node: &TestnetNode| {
+            let mut active = self.active.iter().filter(|fault| fault.names(node.id));
+            active.any(|fault| !fault.effect.is_listed())
         };
         let mut gone = Vec::new();
         for node in self.nodes.iter().filter(|node| !is_out(node)) {
@@ -253,36 +267,37 @@ impl<'a> FaultRunner<'a> {
             }
         }
         for node in gone {
-            self.say(format!("{} ENDED BY ITSELF; it is started", node.id));
+            self.report(format!("{} EXITED UNEXPECTEDLY; restarting it", node.id));
             let last_lines = start::last_lines(&node.log(), 0);
-            self.ended.push(Ended { node: node.id, last_lines });
+            self.unexpected_exits.push(UnexpectedExit { node: node.id, last_lines });
             let _lock = self.lock().await?;
             self.launcher.spawn(self.testnet, &node)?;
         }
         Ok(())
     }
 
-    fn of(&self, fault: &Fault) -> Vec<Node> {
+    fn nodes_of(&self, fault: &TestnetFault) -> Vec<TestnetNode> {
         self.nodes.iter().filter(|node| fault.names(node.id)).cloned().collect()
     }
 
-    /// For one deed: somebody may want to look after the testnet meanwhile.
-    async fn lock(&self) -> Result<Lock, OpenError> {
+    /// Acquires the lock for a single action, so that other commands can run in between.
+    async fn lock(&self) -> Result<TestnetLock, TestnetOpenError> {
         self.testnet.lock(self.launcher.lock_limit()).await
     }
 }
 
-impl Step {
-    /// Whether it disturbs nothing that lasts.
-    fn may_begin_beside(&self, lasting: &[(Instant, &Step)]) -> bool {
-        let meets = |(_, other): &(Instant, &Step)| other.fault.overlaps(&self.fault);
-        !lasting.iter().any(meets) && (!self.kind.takes_data() || lasting.is_empty())
+impl TortureStep {
+    /// Returns true if this step does not conflict with the active steps.
+    fn is_compatible_with(&self, active: &[(Instant, &TortureStep)]) -> bool {
+        let overlaps = |(_, other): &(Instant, &TortureStep)| other.fault.overlaps(&self.fault);
+        !active.iter().any(overlaps) && (!self.kind.destroys_data() || active.is_empty())
     }
 }
 
-/// How often it is seen whether nodes are as they should be.
-const LOOK_AFTER: Duration = Duration::from_millis(500);
+/// Interval between checks for unexpected exits.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a cluster may take to become well before a disk is taken away: a doubt lasts a minute at least.
-const WELL_LIMIT: Duration = Duration::from_secs(120);
-const WELL_PAUSE: Duration = Duration::from_millis(500);
+/// Time allowed for the cluster to become healthy before a wipe. Recovery from data loss takes at
+/// least a minute.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(500);

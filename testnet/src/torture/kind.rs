@@ -30,7 +30,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// All of them.
+    /// All fault kinds.
     pub const ALL: [FaultKind; 11] = [
         FaultKind::Kill,
         FaultKind::Pause,
@@ -45,26 +45,26 @@ impl FaultKind {
         FaultKind::Clock,
     ];
 
-    /// The word for it.
+    /// Returns the name used on the command line.
     #[must_use]
-    pub fn word(self) -> &'static str {
-        self.row().0
+    pub fn as_str(self) -> &'static str {
+        self.parameters().0
     }
 
-    /// Whether it takes data away.
+    /// Returns true if this fault deletes data.
     #[must_use]
-    pub fn takes_data(self) -> bool {
+    pub fn destroys_data(self) -> bool {
         self == FaultKind::Wipe
     }
 
-    /// Whether it is done to the processes of nodes, and not by telling them of faults.
+    /// Returns true if this fault acts on processes and needs no fault list.
     #[must_use]
-    pub fn is_of_processes(self) -> bool {
+    pub fn is_process_fault(self) -> bool {
         matches!(self, FaultKind::Kill | FaultKind::Pause | FaultKind::Stop | FaultKind::Wipe)
     }
 
-    /// The word for it; how often it is drawn beside the others; for how many milliseconds it lasts, from and to.
-    pub(super) fn row(self) -> (&'static str, u64, (u64, u64)) {
+    /// Returns the name, the relative weight, and the minimum and maximum duration in milliseconds.
+    pub(super) fn parameters(self) -> (&'static str, u64, (u64, u64)) {
         match self {
             FaultKind::Kill => ("kill", 5, (200, 12_000)),
             FaultKind::Pause => ("pause", 3, (300, 10_000)),
@@ -84,11 +84,11 @@ impl FaultKind {
 impl FromStr for FaultKind {
     type Err = String;
 
-    fn from_str(word: &str) -> Result<Self, String> {
-        let known = FaultKind::ALL.into_iter().find(|kind| kind.word() == word);
+    fn from_str(text: &str) -> Result<Self, String> {
+        let known = FaultKind::ALL.into_iter().find(|kind| kind.as_str() == text);
         known.ok_or_else(|| {
-            let all: Vec<&str> = FaultKind::ALL.iter().map(|kind| kind.word()).collect();
-            format!("no such fault; there are {}", all.join(", "))
+            let all: Vec<&str> = FaultKind::ALL.iter().map(|kind| kind.as_str()).collect();
+            format!("unknown fault kind; expected one of: {}", all.join(", "))
         })
     }
 }

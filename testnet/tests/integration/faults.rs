@@ -5,22 +5,22 @@ use std::collections::BTreeSet;
 use atoll_ring::NodeId;
 use atoll_testnet::{
     Selector, Selectors,
-    faults::{self, Fault, GRAMMAR, WishError, links::Named},
+    faults::{self, GRAMMAR, LinkPlanError, TestnetFault, links::ZonedNode},
 };
 use atoll_wire::{
     FaultList,
-    faults::{LinkFault, When},
+    faults::{FaultWindow, LinkFault},
 };
 
 /// Parses a fault whose nodes are all given by name.
-fn parse(text: &str) -> Result<Fault, String> {
+fn parse(text: &str) -> Result<TestnetFault, String> {
     let (fault, _) = faults::parse(&text.split(' ').collect::<Vec<_>>())?;
     let id = |selector| match selector {
         Selector::Node(id) => id,
         other => panic!("{other:?} is not a node name"),
     };
     let groups = fault.groups.into_iter().map(|Selectors(all)| all.into_iter().map(id).collect());
-    Ok(Fault { effect: fault.effect, groups: groups.collect(), direction: fault.direction })
+    Ok(TestnetFault { effect: fault.effect, groups: groups.collect(), direction: fault.direction })
 }
 
 #[test]
@@ -85,11 +85,11 @@ fn alternative_spellings_and_defaults_are_normalized() {
 
 #[test]
 fn schedule_is_converted_to_absolute_times() {
-    let when = |words: &[&str]| faults::parse(words).unwrap().1.map(|it| it.starting_at(5));
+    let when = |expected: &[&str]| faults::parse(expected).unwrap().1.map(|it| it.starting_at(5));
     assert_eq!(when(&["half"]), None);
-    let once = When { from_ms: 5, until_ms: Some(90_005), every_ms: None };
+    let once = FaultWindow { from_ms: 5, until_ms: Some(90_005), every_ms: None };
     assert_eq!(when(&["half", "for", "1m30s"]), Some(once));
-    let repeated = When { every_ms: Some(120_000), ..once };
+    let repeated = FaultWindow { every_ms: Some(120_000), ..once };
     assert_eq!(when(&["half", "for", "1m30s", "every", "2m"]), Some(repeated));
 }
 
@@ -107,19 +107,19 @@ fn invalid_faults_are_rejected_with_the_expected_form() {
         ("clock-ahead n1", &["", "+", "0s", "-5m", "±5m", "5"], "time"),
         ("corrupt n1", &["0", "-1", "many"], "number"),
     ];
-    for (fault, invalid, what) in values {
+    for (fault, invalid, kind) in values {
         for value in invalid {
-            rejected(&format!("{fault} {value}"), &format!("invalid {what}"));
+            rejected(&format!("{fault} {value}"), &format!("invalid {kind}"));
         }
     }
     rejected("explode n1", "unknown fault \"explode\"; expected one of: partition, isolate");
     rejected("for 10s", "no fault is given");
-    rejected("kill n1 for ever", "invalid time");
+    rejected("kill n1 for always", "invalid time");
     rejected("isolate", "expected: isolate NODES [in|out]");
     rejected("half n1", "expected: half");
     rejected("truncate-journal", "expected: truncate-journal NODES [BYTES]");
-    rejected("isolate n1,", "is no node");
-    rejected("partition n1 ", "is no node");
+    rejected("isolate n1,", "invalid node selector");
+    rejected("partition n1 ", "invalid node selector");
     rejected("disk-slow n1 40ms±10ms", "invalid time");
     rejected("kill n1 out", "only to network faults");
     rejected("slow 1ms in", "that name nodes");
@@ -129,11 +129,11 @@ fn invalid_faults_are_rejected_with_the_expected_form() {
     rejected("restart n1 for 1s", "has no duration");
 }
 
-fn nodes(count: u32) -> Vec<Named> {
+fn nodes(count: u32) -> Vec<ZonedNode> {
     (1..=count).map(|id| (NodeId(id), format!("z{}", (id - 1) % 3 + 1))).collect()
 }
 
-/// The links as a matrix: row by sender, `#` where it is cut.
+/// Renders the links as a matrix with one row per sender, and `#` for a cut link.
 fn matrix(fault: &str, count: u32) -> Result<String, String> {
     let plan = parse(fault)?.plan(&nodes(count), None).map_err(|error| error.to_string())?;
     let is_cut = |from: u32, to: u32| {
@@ -146,24 +146,23 @@ fn matrix(fault: &str, count: u32) -> Result<String, String> {
     Ok((1..=count).map(row).collect::<Vec<_>>().join(" "))
 }
 
-/// Every wish that cuts, drawn.
 #[test]
-fn who_hears_whom() {
+fn partition_faults_cut_the_expected_links() {
     let check = |fault: &str, count, drawn: &str| {
-        let seen = matrix(fault, count).unwrap_or_else(|error| error);
-        assert_eq!(seen, drawn, "{fault}");
+        let actual = matrix(fault, count).unwrap_or_else(|error| error);
+        assert_eq!(actual, drawn, "{fault}");
     };
     check("partition n1,n2 n3,n4,n5", 5, "..### ..### ##... ##... ##...");
     check("partition n2", 3, ".#. #.# .#.");
     check("partition n1 n2", 3, ".## #.# ##.");
-    check("partition n1,n2 n2,n3", 3, "n2 is in two groups, and a node can be on one side only");
-    check("partition n1,n1", 3, "n1 is in two groups, and a node can be on one side only");
-    check("partition n1,n9", 3, "there is no node n9");
-    check("partition n1,n2,n3", 3, "all nodes are in one group: that cuts nothing");
+    check("partition n1,n2 n2,n3", 3, "n2 is in more than one group");
+    check("partition n1,n1", 3, "n1 is in more than one group");
+    check("partition n1,n9", 3, "unknown node n9");
+    check("partition n1,n2,n3", 3, "all nodes are in one group, so no link would be cut");
     check("isolate n2", 3, ".#. #.# .#.");
     check("isolate n2 in", 3, ".#. ... .#.");
     check("isolate n2 out", 3, "... #.# ...");
-    check("isolate n2", 1, "there is no node n2");
+    check("isolate n2", 1, "unknown node n2");
     check("half", 5, "..### ..### ##... ##... ##...");
     check("half", 4, "..## ..## ##.. ##..");
     check("minority", 5, ".#### #.... #.... #.... #....");
@@ -171,38 +170,36 @@ fn who_hears_whom() {
     check("bridge", 5, "...## ...## ..... ##... ##...");
     check("bridge", 3, "..# ... #..");
     check("ring", 5, "..##. ...## #...# ##... .##..");
-    check("ring", 3, "ring needs at least 4 nodes, and there are 3");
-    check("half", 1, "half needs at least 2 nodes, and there are 1");
+    check("ring", 3, "ring needs at least 4 nodes, but the testnet has 3");
+    check("half", 1, "half needs at least 2 nodes, but the testnet has 1");
 }
 
-/// A ring is one: everybody hears a majority, nobody the same as another.
 #[test]
-fn a_ring_is_made_of_majorities() {
+fn ring_gives_each_node_a_different_majority() {
     for count in 4..=16 {
         let drawn = matrix("ring", count).expect("enough nodes");
-        let heard: BTreeSet<&str> = drawn.split(' ').collect();
-        let is_whole = heard.len() == 1;
-        assert!(is_whole || heard.len() == count as usize, "{count}: {drawn}");
-        assert!(!is_whole || count < 5, "{count}: nothing is cut");
-        for row in heard {
+        let rows: BTreeSet<&str> = drawn.split(' ').collect();
+        let is_uncut = rows.len() == 1;
+        assert!(is_uncut || rows.len() == count as usize, "{count}: {drawn}");
+        assert!(!is_uncut || count < 5, "{count}: nothing is cut");
+        for row in rows {
             let majority = count as usize / 2 + 1;
             assert!(row.matches('.').count() >= majority, "{count}: {row}");
         }
     }
 }
 
-/// Which links a fault is for, and what takes whose place in a node's list.
 #[test]
-fn later_wishes_replace_earlier_ones() {
-    let over = When { from_ms: 1, until_ms: Some(2), every_ms: None };
+fn later_faults_replace_earlier_rules_of_the_same_kind() {
+    let over = FaultWindow { from_ms: 1, until_ms: Some(2), every_ms: None };
     let mut list = FaultList::default();
     list.links.push(LinkFault {
         cut: true,
         when: Some(over),
-        ..LinkFault::to(NodeId(3), "by-hand")
+        ..LinkFault::new(NodeId(3), "by-hand")
     });
-    let mut seen = |fault: &str| -> String {
-        let plan = parse(fault).unwrap().plan(&nodes(3), None).expect("can be");
+    let mut rules_after = |fault: &str| -> String {
+        let plan = parse(fault).unwrap().plan(&nodes(3), None).expect("the fault is valid");
         plan.apply(NodeId(1), &mut list, 5);
         let rule = |rule: &LinkFault| match rule.delay_ms {
             Some(ms) => format!("{} {ms}", rule.peer),
@@ -210,24 +207,25 @@ fn later_wishes_replace_earlier_ones() {
         };
         list.links.iter().map(rule).collect::<Vec<_>>().join(", ")
     };
-    assert_eq!(seen("slow n1 n2 40ms"), "n2 40");
-    assert_eq!(seen("slow n3 50ms"), "n2 40, n3 50");
-    assert_eq!(seen("partition n1"), "n2 40, n3 50, n2 partition, n3 partition");
-    assert_eq!(seen("partition n2"), "n2 40, n3 50, n2 partition");
-    assert_eq!(seen("slow n2 n3 60ms"), "n2 40, n3 50, n2 partition");
-    assert_eq!(seen("slow 70ms"), "n2 partition, n2 70, n3 70");
+    assert_eq!(rules_after("slow n1 n2 40ms"), "n2 40");
+    assert_eq!(rules_after("slow n3 50ms"), "n2 40, n3 50");
+    assert_eq!(rules_after("partition n1"), "n2 40, n3 50, n2 partition, n3 partition");
+    assert_eq!(rules_after("partition n2"), "n2 40, n3 50, n2 partition");
+    assert_eq!(rules_after("slow n2 n3 60ms"), "n2 40, n3 50, n2 partition");
+    assert_eq!(rules_after("slow 70ms"), "n2 partition, n2 70, n3 70");
     let refused = |fault: &str| parse(fault).unwrap().plan(&nodes(3), None).unwrap_err();
-    assert_eq!(refused("slow n2 n2 1ms"), WishError::Same(NodeId(2)));
-    assert_eq!(refused("slow n1 n2 n3 1ms"), WishError::TooManyNodes(3));
-    assert_eq!(refused("slow n7 1ms"), WishError::Unknown(NodeId(7)));
+    assert_eq!(refused("slow n2 n2 1ms"), LinkPlanError::Same(NodeId(2)));
+    assert_eq!(refused("slow n1 n2 n3 1ms"), LinkPlanError::TooManyNodes(3));
+    assert_eq!(refused("slow n7 1ms"), LinkPlanError::Unknown(NodeId(7)));
 }
 
-/// Three regions: the same latency both ways, none at home; by zone where there are three, else in turn.
+/// Delays are symmetric and absent within a region. Regions follow the zones if there are three,
+/// and are round-robin otherwise.
 #[test]
-fn three_regions() {
-    let delays = |nodes: &[Named]| -> Vec<String> {
-        let plan = parse("wan3").unwrap().plan(nodes, None).expect("can be");
-        let from = |(id, _): &Named| {
+fn wan3_assigns_symmetric_delays_between_regions() {
+    let delays = |nodes: &[ZonedNode]| -> Vec<String> {
+        let plan = parse("wan3").unwrap().plan(nodes, None).expect("the fault is valid");
+        let from = |(id, _): &ZonedNode| {
             let rules = plan.rules.get(id).into_iter().flatten();
             rules
                 .map(|rule| format!("{}:{}", rule.peer, rule.delay_ms.unwrap_or(0)))
@@ -238,7 +236,7 @@ fn three_regions() {
     };
     let expected = ["n2:35 n3:75", "n1:35 n3:105 n4:35", "n1:75 n2:105 n4:75", "n2:35 n3:75"];
     assert_eq!(delays(&nodes(4)), expected);
-    let one_zone: Vec<Named> = nodes(4).into_iter().map(|(id, _)| (id, "z1".into())).collect();
+    let one_zone: Vec<ZonedNode> = nodes(4).into_iter().map(|(id, _)| (id, "z1".into())).collect();
     assert_eq!(delays(&one_zone), expected);
     let mut swapped = nodes(3);
     swapped[0].1 = "z3".into();

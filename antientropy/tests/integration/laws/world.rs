@@ -1,67 +1,67 @@
-//! A small world of replicas of one key, driven step by step. Its events claim only what is true,
-//! as those of a real coordinator do.
+//! A small step-by-step model of the replicas of one key. Its events cover only valid intervals,
+//! like those of a real coordinator.
 
 use atoll_antientropy::{
-    Actor, CausalPart, Context, Event, Field, FieldChange, Hybrid, Increment, Kind, Operation,
-    Stamp, State,
+    Actor, CausalContext, CausalPart, CrdtState, DotEvent, FieldChange, HybridTimestamp, Increment,
+    Kind, MapField, Operation, WriteStamp,
 };
 use bytes::Bytes;
 
 #[derive(Clone, Debug)]
-pub enum Step {
-    /// A client who had seen what the given replica holds, or said nothing, changes `at`. The event
-    /// extends from the actor's last one, or stands alone.
+pub enum LawStep {
+    /// A client writes through replica `at`, with the context of replica `seen` or without one. If
+    /// `extends` is true, the event covers the interval since the actor's last event.
     Change { at: usize, seen: Option<usize>, extends: bool, operation: Operation },
-    /// `to` joins all that `from` holds.
+    /// `to` joins the full state of `from`.
     Repair { from: usize, to: usize },
     /// `to` joins an earlier delta.
     Deliver { delta: usize, to: usize },
-    /// A replica loses everything. Its counters go on.
+    /// A replica loses its record but not its counters.
     Forget { at: usize },
 }
 
 #[derive(Clone)]
-pub struct World {
-    pub records: Vec<State>,
-    pub deltas: Vec<State>,
-    /// The counters that each replica has given for this key, and for any key.
+pub struct LawModel {
+    pub records: Vec<CrdtState>,
+    pub deltas: Vec<CrdtState>,
+    /// The last counter that each replica issued for this key. `issued` covers all keys.
     last: Vec<u64>,
-    given: Vec<u64>,
+    issued: Vec<u64>,
     clock: u64,
 }
 
-impl World {
-    pub fn new(kind: Kind, replicas: usize) -> World {
-        World {
-            records: vec![State::unknown(kind); replicas],
+impl LawModel {
+    pub fn new(kind: Kind, replicas: usize) -> LawModel {
+        LawModel {
+            records: vec![CrdtState::unknown(kind); replicas],
             deltas: Vec::new(),
             last: vec![0; replicas],
-            given: vec![0; replicas],
+            issued: vec![0; replicas],
             clock: 1,
         }
     }
 
-    /// Takes a step and returns the states that are new.
-    pub fn take(&mut self, step: &Step) -> Vec<State> {
+    /// Applies a step and returns the new states.
+    pub fn take(&mut self, step: &LawStep) -> Vec<CrdtState> {
         match *step {
-            Step::Change { at, seen, extends, ref operation } => {
+            LawStep::Change { at, seen, extends, ref operation } => {
                 self.clock += 1;
-                self.given[at] += 1 + self.clock % 3; // other keys take counters too
-                let mut event = Event::alone(Actor::new(at as u32, 0), self.given[at]);
+                self.issued[at] += 1 + self.clock % 3; // other keys take counters too
+                let mut event = DotEvent::single(Actor::new(at as u32, 0), self.issued[at]);
                 if extends {
                     event.after = self.last[at];
                 }
                 let seen = seen.map(|seen| self.records[seen].context().clone());
-                let stamp = Stamp {
+                let stamp = WriteStamp {
                     event,
-                    at: Hybrid::of(self.clock / 2, 0), // two at once
+                    at: HybridTimestamp::new(self.clock / 2, 0), // pairs of writes share a timestamp
                     wall_ms: self.clock,
                     operation: 0,
                 };
                 check_part_changes(&self.records[at], operation, seen.as_ref(), &stamp);
                 match self.records[at].change(operation, seen.as_ref(), &stamp) {
                     Ok(delta) => {
-                        self.last[at] = self.given[at];
+                        self.last[at] = self.issued[at];
                         self.records[at].join(delta.clone());
                         assert!(self.records[at].covers(&delta));
                         self.deltas.push(delta.clone());
@@ -70,77 +70,82 @@ impl World {
                     Err(_) => Vec::new(), // a max that cannot be removed
                 }
             }
-            Step::Repair { from, to } => {
+            LawStep::Repair { from, to } => {
                 let state = self.records[from].clone();
                 self.records[to].join(state);
                 vec![self.records[to].clone()]
             }
-            Step::Deliver { delta, to } if !self.deltas.is_empty() => {
+            LawStep::Deliver { delta, to } if !self.deltas.is_empty() => {
                 let delta = self.deltas[delta % self.deltas.len()].clone();
                 self.records[to].join(delta);
                 vec![self.records[to].clone()]
             }
-            Step::Deliver { .. } => Vec::new(),
-            Step::Forget { at } => {
-                self.records[at] = State::unknown(self.records[at].kind());
+            LawStep::Deliver { .. } => Vec::new(),
+            LawStep::Forget { at } => {
+                self.records[at] = CrdtState::unknown(self.records[at].kind());
                 Vec::new()
             }
         }
     }
 
-    pub fn states(&self) -> impl Iterator<Item = &State> {
+    pub fn states(&self) -> impl Iterator<Item = &CrdtState> {
         self.records.iter().chain(&self.deltas)
     }
 }
 
-pub fn joined(a: &State, b: &State) -> State {
+pub fn joined(a: &CrdtState, b: &CrdtState) -> CrdtState {
     let mut both = a.clone();
     both.join(b.clone());
     both
 }
 
-/// All laws that two or three states of one history can keep or break.
-pub fn check_pair(a: &State, b: &State) {
+/// Checks all laws that apply to two states of one history.
+pub fn check_pair(a: &CrdtState, b: &CrdtState) {
     let ab = joined(a, b);
     let ba = joined(b, a);
     assert_eq!(ab, ba, "commutative: {a:?} {b:?}");
     assert_eq!(ab.encode(), ba.encode(), "canonical: {a:?} {b:?}");
     assert_eq!(joined(&ab, b), ab, "idempotent: {a:?} {b:?}");
     assert!(ab.covers(a) && ab.covers(b), "monotone: {a:?} {b:?}");
-    assert!(ab.context().covers(a.context()), "monotone in what is known");
+    assert!(ab.context().covers(a.context()), "the context is monotone");
     assert_eq!(a.covers(b), ab == *a, "covers is join-changes-nothing: {a:?} {b:?}");
     assert_eq!(b.covers(a), ab == *b, "covers is join-changes-nothing: {b:?} {a:?}");
     assert_eq!(a == b, a.encode() == b.encode(), "canonical: {a:?} {b:?}");
-    assert_eq!(a == b, a.digest() == b.digest(), "digests tell apart: {a:?} {b:?}");
+    assert_eq!(a == b, a.digest() == b.digest(), "digests distinguish states: {a:?} {b:?}");
     if let Some(part) = a.causal_part().and_then(|part| part.for_join(b)) {
-        assert_eq!(part.covers(b), a.covers(b), "a part claims the same: {a:?} {b:?}");
-        assert!(part.covers(b) || joined(&part, b) == ab, "a part is enough: {a:?} {b:?}");
+        assert_eq!(part.covers(b), a.covers(b), "the causal part covers the same: {a:?} {b:?}");
+        assert!(part.covers(b) || joined(&part, b) == ab, "the causal part suffices: {a:?} {b:?}");
     }
     for state in [a, &ab] {
-        assert_eq!(&State::decode(&state.encode().into()).unwrap(), state);
+        assert_eq!(&CrdtState::decode(&state.encode().into()).unwrap(), state);
         assert_eq!(state.digest_with(&state.encode()), state.digest(), "one digest: {state:?}");
-        assert!(joined(&State::unknown(state.kind()), state) == *state);
-        assert!(!state.is_unknown() || *state == State::unknown(state.kind()));
+        assert!(joined(&CrdtState::unknown(state.kind()), state) == *state);
+        assert!(!state.is_unknown() || *state == CrdtState::unknown(state.kind()));
     }
 }
 
-/// Where the causal part is enough for a change, it makes the same of it as the whole state.
-fn check_part_changes(whole: &State, operation: &Operation, seen: Option<&Context>, stamp: &Stamp) {
-    let Some(part) = whole.causal_part() else { return };
+/// Checks that a usable causal part yields the same delta and result as the full state.
+fn check_part_changes(
+    full: &CrdtState,
+    operation: &Operation,
+    seen: Option<&CausalContext>,
+    stamp: &WriteStamp,
+) {
+    let Some(part) = full.causal_part() else { return };
     let mut encoded = Vec::new();
     part.encode_into(&mut encoded);
     assert_eq!(CausalPart::decode(&encoded.into()).as_ref(), Ok(&part));
     let Some(mut enough) = part.for_change(operation, seen, stamp.operation) else { return };
     let (change, expected) =
-        (enough.change(operation, seen, stamp), whole.change(operation, seen, stamp));
-    assert_eq!(change, expected, "{whole:?} {operation:?}");
+        (enough.change(operation, seen, stamp), full.change(operation, seen, stamp));
+    assert_eq!(change, expected, "{full:?} {operation:?}");
     if let Ok(delta) = change {
         enough.join(delta.clone());
-        assert_eq!(enough, joined(whole, &delta), "{whole:?} {operation:?}");
+        assert_eq!(enough, joined(full, &delta), "{full:?} {operation:?}");
     }
 }
 
-pub fn check_three(a: &State, b: &State, c: &State) {
+pub fn check_associative(a: &CrdtState, b: &CrdtState, c: &CrdtState) {
     assert_eq!(
         joined(&joined(a, b), c),
         joined(a, &joined(b, c)),
@@ -148,15 +153,15 @@ pub fn check_three(a: &State, b: &State, c: &State) {
     );
 }
 
-fn field(name: &'static str, kind: Kind) -> Field {
-    Field { name: Bytes::from_static(name.as_bytes()), kind }
+fn field(name: &'static str, kind: Kind) -> MapField {
+    MapField { name: Bytes::from_static(name.as_bytes()), kind }
 }
 
 fn put(value: &'static str) -> Operation {
     Operation::Put { value: Bytes::from_static(value.as_bytes()), expires_ms: None }
 }
 
-/// Some operations for each kind; those of maps touch several fields at once, and maps in maps.
+/// Returns sample operations for a kind. Those for maps change several fields and nested maps.
 pub fn operations(kind: Kind) -> Vec<Operation> {
     let elements = |names: &[&'static str]| {
         names.iter().map(|name| Bytes::from_static(name.as_bytes())).collect::<Vec<_>>()
@@ -179,7 +184,7 @@ pub fn operations(kind: Kind) -> Vec<Operation> {
             Operation::Clear,
         ],
         Kind::Flag => vec![Operation::Enable, Operation::Disable],
-        Kind::Strong => panic!("a strong key changes by agreement"),
+        Kind::Strong => panic!("strong keys change only through consensus"),
         Kind::Max => vec![Operation::Raise(3), Operation::Raise(-3), Operation::Raise(8)],
         Kind::Map => {
             let change =

@@ -1,285 +1,290 @@
-//! One history of one key: three or four replicas, three clients, twelve to twenty-five steps,
-//! everything that can go wrong. The choices depend on the seed alone, so every scheme lives
-//! through the same history.
+//! Generates one history of a key: three or four replicas, three clients, and 12 to 25 steps with
+//! faults. The history depends only on the seed, so every scheme runs the same one.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use atoll_antientropy::{Actor, Dot, DotNote, Lease, Standing};
+use atoll_antientropy::{Actor, ActorState, CounterReservation, Dot, DotNote};
 
-use crate::oracle::schemes::{Coordinator, Knows, Scheme, Written};
-use crate::oracle::truth::{Act, Deed, Held, Truth, Writes};
+use crate::oracle::schemes::{CausalityScheme, CoordinatorInputs, DeltaCoverage, SchemeWrite};
+use crate::oracle::truth::{ContainedWrites, Oracle, PositionAction, WriteActions, WriteSet};
 
-/// How a history ended.
+/// The result of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
-    AllWell,
+pub enum HistoryResult {
+    Passed,
     Lost,
-    Returned,
+    Resurrected,
     Misclaimed,
 }
 
-/// Lives through the history of a seed, up to the first thing that goes wrong with values. A claim
-/// that is wrong but has not yet hurt a value is told only if nothing worse follows.
-pub fn run<S: Scheme>(scheme: &S, seed: u64) -> Found {
-    let mut chance = SeededRng(seed.wrapping_mul(0xa076_1d64_78bd_642f));
-    let mut world = World::new(scheme, 3 + chance.below(2));
-    for _ in 0..12 + chance.below(14) {
-        if let Err(found) = world.step(&mut chance) {
+/// Runs the history of a seed until the first wrong value. An inexact context is reported only if
+/// no wrong value follows.
+pub fn run<S: CausalityScheme>(scheme: &S, seed: u64) -> HistoryResult {
+    let mut rng = HistoryRng(seed.wrapping_mul(0xa076_1d64_78bd_642f));
+    let mut world = OracleModel::new(scheme, 3 + rng.below(2));
+    for _ in 0..12 + rng.below(14) {
+        if let Err(found) = world.step(&mut rng) {
             return found;
         }
     }
-    match world.at_the_end() {
+    match world.check_final_state() {
         Err(found) => found,
-        Ok(()) if world.misclaimed.get() => Found::Misclaimed,
-        Ok(()) => Found::AllWell,
+        Ok(()) if world.misclaimed.get() => HistoryResult::Misclaimed,
+        Ok(()) => HistoryResult::Passed,
     }
 }
 
-/// Something that holds a state: a record, a message. With it, which writes truly went into it.
-struct Piece<S: Scheme> {
+/// The state in a record or message, with the set of writes that it really contains.
+struct OracleTrackedState<S: CausalityScheme> {
     state: S::State,
-    held: Held,
+    held: ContainedWrites,
 }
 
-/// What a client holds, and which writes it truly stands for.
-struct Seen<S: Scheme> {
+/// A client's context, with the set of writes that it really represents.
+struct OracleClientContext<S: CausalityScheme> {
     context: S::Context,
-    truth: Writes,
+    truth: WriteSet,
 }
 
-struct Replica<S: Scheme> {
+struct OracleReplica<S: CausalityScheme> {
     actor: Actor,
     unclean_starts: u64,
     role_changes: u64,
-    role: Role,
-    lease: Lease,
-    /// On stable storage, as it is before any counter below it is given.
-    lease_end: u64,
-    lease_end_at_last_sync: u64,
-    /// One place per role: an owner's record and a fallback's hint record lie apart.
-    now: [Slot<S>; 2],
-    /// What a crash leaves.
-    synced: [Slot<S>; 2],
+    role: ReplicaRole,
+    reservation: CounterReservation,
+    /// Always synced before any counter below it is issued.
+    reservation_end: u64,
+    reservation_end_at_last_sync: u64,
+    /// Indexed by role, because an owner's record and a fallback's hint are stored separately.
+    now: [RoleStorage<S>; 2],
+    /// The data that survives a crash.
+    synced: [RoleStorage<S>; 2],
 }
 
 #[derive(Clone, Copy)]
-enum Role {
+enum ReplicaRole {
     Owner = 0,
     Fallback = 1,
 }
 
-struct Slot<S: Scheme> {
-    record: Piece<S>,
+struct RoleStorage<S: CausalityScheme> {
+    record: OracleTrackedState<S>,
     note: Option<DotNote>,
 }
 
-struct World<'a, S: Scheme> {
+struct OracleModel<'a, S: CausalityScheme> {
     scheme: &'a S,
-    truth: Truth,
-    replicas: Vec<Replica<S>>,
-    /// All that each client has ever got; the first is empty.
-    clients: Vec<Vec<Seen<S>>>,
-    /// What each client has counted so far, by client and place; its session holds it all.
-    sessions: BTreeMap<(usize, usize), Writes>,
-    /// Messages on their way, for ever unless they are lost.
-    flying: Vec<Piece<S>>,
+    truth: Oracle,
+    replicas: Vec<OracleReplica<S>>,
+    /// All contexts that each client has received. The first is empty.
+    clients: Vec<Vec<OracleClientContext<S>>>,
+    /// The increments in each session, by client and position.
+    sessions: BTreeMap<(usize, usize), WriteSet>,
+    /// Messages in flight, which may be delayed indefinitely.
+    in_flight: Vec<OracleTrackedState<S>>,
     /// The replica of the last step.
     at: usize,
-    /// Whether a piece claimed to know a write that had not gone into it, or denied one that had.
+    /// True if some context did not match the writes that its state contained.
     misclaimed: Cell<bool>,
 }
 
-impl<'a, S: Scheme> World<'a, S> {
+impl<'a, S: CausalityScheme> OracleModel<'a, S> {
     fn new(scheme: &'a S, replicas: u64) -> Self {
-        World {
+        OracleModel {
             scheme,
-            truth: Truth::new(scheme.places()),
-            replicas: (0..replicas as u32).map(|node| Replica::new(Actor::new(node, 0))).collect(),
-            clients: (0..3).map(|_| vec![Seen::default()]).collect(),
+            truth: Oracle::new(scheme.positions()),
+            replicas: (0..replicas as u32)
+                .map(|node| OracleReplica::new(Actor::new(node, 0)))
+                .collect(),
+            clients: (0..3).map(|_| vec![OracleClientContext::default()]).collect(),
             sessions: BTreeMap::new(),
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             at: 0,
             misclaimed: Cell::new(false),
         }
     }
 
-    fn step(&mut self, chance: &mut SeededRng) -> Result<(), Found> {
-        // Half of the steps stay where the last one was: most losses need several mishaps at one
-        // replica.
-        if chance.below(2) == 0 {
-            self.at = chance.index(self.replicas.len());
+    fn step(&mut self, rng: &mut HistoryRng) -> Result<(), HistoryResult> {
+        // Half of the steps use the same replica as the previous one, because most losses need
+        // several faults at one replica.
+        if rng.below(2) == 0 {
+            self.at = rng.index(self.replicas.len());
         }
         let at = self.at;
         let replica = &mut self.replicas[at];
-        match chance.below(100) {
-            0..32 => self.write(at, chance)?,
-            32..52 => self.deliver(at, chance)?,
-            52..62 => self.read(chance),
-            62..69 => self.exchange(at, chance)?,
-            69..73 => self.lose_message(chance),
+        match rng.below(100) {
+            0..32 => self.write(at, rng)?,
+            32..52 => self.deliver(at, rng)?,
+            52..62 => self.read(rng),
+            62..69 => self.exchange(at, rng)?,
+            69..73 => self.lose_message(rng),
             73..79 => replica.sync(),
             79..87 => replica.crash(self.scheme),
             87..88 => replica.restart(),
-            88..91 => replica.forget(chance),
+            88..91 => replica.forget(rng),
             91..92 => replica.lose_disk(),
             92.. => {
-                let handed_off = replica.change_role(chance);
-                self.flying.extend(handed_off);
+                let handed_off = replica.change_role(rng);
+                self.in_flight.extend(handed_off);
             }
         }
         Ok(())
     }
 
-    /// A client writes through a replica; the delta goes out to the others.
-    fn write(&mut self, at: usize, chance: &mut SeededRng) -> Result<(), Found> {
-        let client = chance.index(self.clients.len());
+    /// Applies a client write at a replica and sends the delta to the others.
+    fn write(&mut self, at: usize, rng: &mut HistoryRng) -> Result<(), HistoryResult> {
+        let client = rng.index(self.clients.len());
         let newest = self.clients[client].len() - 1;
-        let which = match chance.below(4) {
-            0 => 0,                        // nothing
-            1 => chance.index(newest + 1), // something old
-            _ => newest,                   // the newest
+        let which = match rng.below(4) {
+            0 => 0,                     // nothing
+            1 => rng.index(newest + 1), // something old
+            _ => newest,                // the newest
         };
-        let deed = self.scheme.deed(chance.below(S::DEEDS));
+        let actions = self.scheme.actions(rng.below(S::ACTION_COUNT));
         let number = self.truth.next();
-        let deed = self.with_totals(deed, client, number, chance);
+        let actions = self.with_totals(actions, client, number, rng);
 
-        let counter = self.replicas[at].take_counter(chance);
+        let counter = self.replicas[at].take_counter(rng);
         let replica = &self.replicas[at];
         let slot = replica.slot();
         let seen = &self.clients[client][which];
-        let says_nothing = self.scheme.may_say_nothing() && which == 0;
-        let by = Coordinator {
-            standing: replica.standing(),
+        let omits_context = self.scheme.context_is_optional() && which == 0;
+        let by = CoordinatorInputs {
+            actor_state: replica.actor_state(),
             note: slot.note.as_ref(),
             record: &slot.record.state,
             counter,
         };
         let dot = Dot { actor: replica.actor, counter };
-        let context = (!says_nothing).then_some(&seen.context);
-        let Some(Written { delta, delta_knows, note, reply, reply_shows_record }) =
-            self.scheme.write(by, context, &deed, number, client)
+        let context = (!omits_context).then_some(&seen.context);
+        let Some(SchemeWrite { delta, delta_coverage, note, reply, reply_shows_record }) =
+            self.scheme.write(by, context, &actions, number, client)
         else {
-            return Err(Found::Lost);
+            return Err(HistoryResult::Lost);
         };
 
         let seen = seen.truth;
-        let truly_seen = (!says_nothing).then_some(seen);
-        let own = self.truth.add(dot, &deed, truly_seen, slot.record.held);
+        let truly_seen = (!omits_context).then_some(seen);
+        let own = self.truth.add(dot, &actions, truly_seen, slot.record.held);
         let mut record = slot.record.held;
         record.join(own);
         let own_truth = seen | 1 << number;
-        let held = match delta_knows {
-            Knows::Event => own,
-            Knows::Seen => Held { truth: own_truth, ..own },
-            Knows::Record => Held { truth: record.truth | own_truth, ..record },
+        let held = match delta_coverage {
+            DeltaCoverage::Event => own,
+            DeltaCoverage::Seen => ContainedWrites { truth: own_truth, ..own },
+            DeltaCoverage::Record => ContainedWrites { truth: record.truth | own_truth, ..record },
         };
-        let delta = Piece { state: delta, held };
+        let delta = OracleTrackedState { state: delta, held };
         self.compare(&delta)?;
         let slot = self.replicas[at].slot_mut();
         slot.record.join(self.scheme, delta.clone());
         slot.note = note;
         let record_truth = slot.record.held.truth;
-        self.flying.push(delta);
-        if chance.below(4) > 0 {
+        self.in_flight.push(delta);
+        if rng.below(4) > 0 {
             let truth = if reply_shows_record { record_truth | own_truth } else { own_truth };
-            self.clients[client].push(Seen { context: reply, truth });
+            self.clients[client].push(OracleClientContext { context: reply, truth });
         }
         self.compare(&self.replicas[at].slot().record)
     }
 
-    /// A client adds to the totals of its sessions, or repeats the last one, which it got no answer
-    /// for.
+    /// Fills in the session totals. A client either adds to its total or retries its last
+    /// increment.
     fn with_totals(
         &mut self,
-        deed: Deed,
+        actions: WriteActions,
         client: usize,
         number: usize,
-        chance: &mut SeededRng,
-    ) -> Deed {
-        let mut with_total = |(place, act)| {
-            let Act::Session(_) = act else {
-                return (place, act);
+        rng: &mut HistoryRng,
+    ) -> WriteActions {
+        let mut with_total = |(position, act)| {
+            let PositionAction::Session(_) = act else {
+                return (position, act);
             };
-            let total = self.sessions.entry((client, place)).or_default();
-            if *total == 0 || chance.below(3) > 0 {
+            let total = self.sessions.entry((client, position)).or_default();
+            if *total == 0 || rng.below(3) > 0 {
                 *total |= 1 << number;
             }
-            (place, Act::Session(*total))
+            (position, PositionAction::Session(*total))
         };
-        deed.into_iter().map(&mut with_total).collect()
+        actions.into_iter().map(&mut with_total).collect()
     }
 
-    /// A message arrives, and may arrive again.
-    fn deliver(&mut self, to: usize, chance: &mut SeededRng) -> Result<(), Found> {
-        if self.flying.is_empty() {
+    /// Delivers a message, possibly leaving a duplicate in flight.
+    fn deliver(&mut self, to: usize, rng: &mut HistoryRng) -> Result<(), HistoryResult> {
+        if self.in_flight.is_empty() {
             return Ok(());
         }
-        let which = chance.index(self.flying.len());
-        let again = chance.below(2) == 0;
-        let piece = if again { self.flying[which].clone() } else { self.flying.swap_remove(which) };
+        let which = rng.index(self.in_flight.len());
+        let again = rng.below(2) == 0;
+        let piece =
+            if again { self.in_flight[which].clone() } else { self.in_flight.swap_remove(which) };
         self.replicas[to].slot_mut().record.join(self.scheme, piece);
         self.compare(&self.replicas[to].slot().record)
     }
 
-    /// A replica sends its whole record; someone gets it, or whatever else is on its way.
-    fn exchange(&mut self, from: usize, chance: &mut SeededRng) -> Result<(), Found> {
-        let whole_record = self.replicas[from].slot().record.clone();
-        self.flying.push(whole_record);
-        self.deliver(chance.index(self.replicas.len()), chance)
+    /// Sends a replica's full record, then delivers any message in flight.
+    fn exchange(&mut self, from: usize, rng: &mut HistoryRng) -> Result<(), HistoryResult> {
+        let full_record = self.replicas[from].slot().record.clone();
+        self.in_flight.push(full_record);
+        self.deliver(rng.index(self.replicas.len()), rng)
     }
 
-    fn lose_message(&mut self, chance: &mut SeededRng) {
-        if !self.flying.is_empty() {
-            self.flying.swap_remove(chance.index(self.flying.len()));
+    fn lose_message(&mut self, rng: &mut HistoryRng) {
+        if !self.in_flight.is_empty() {
+            self.in_flight.swap_remove(rng.index(self.in_flight.len()));
         }
     }
 
-    /// A client reads some replicas, and knows the join of what they hold; in a session, with what
-    /// it knew before.
-    fn read(&mut self, chance: &mut SeededRng) {
-        let mut read = Piece::<S>::default();
-        for _ in 0..1 + chance.below(3) {
-            let replica = &self.replicas[chance.index(self.replicas.len())];
+    /// Reads some replicas and gives the client their joined context. In a session, it is joined
+    /// with the client's previous context.
+    fn read(&mut self, rng: &mut HistoryRng) {
+        let mut read = OracleTrackedState::<S>::default();
+        for _ in 0..1 + rng.below(3) {
+            let replica = &self.replicas[rng.index(self.replicas.len())];
             read.join(self.scheme, replica.slot().record.clone());
         }
-        let mut seen = Seen::<S> { context: S::context(&read.state), truth: read.held.truth };
-        let client = chance.index(self.clients.len());
-        let in_session = chance.below(3) == 0;
+        let mut seen =
+            OracleClientContext::<S> { context: S::context(&read.state), truth: read.held.truth };
+        let client = rng.index(self.clients.len());
+        let in_session = rng.below(3) == 0;
         if let Some(before) = self.clients[client].last().filter(|_| in_session) {
-            S::learn(&mut seen.context, &before.context);
+            S::join_context(&mut seen.context, &before.context);
             seen.truth |= before.truth;
         }
         self.clients[client].push(seen);
     }
 
-    /// Every surviving piece, joined: nothing that survived anywhere may be missing.
-    fn at_the_end(&mut self) -> Result<(), Found> {
-        let mut all = Piece::<S>::default();
+    /// Joins all surviving states and checks that no surviving write is missing.
+    fn check_final_state(&mut self) -> Result<(), HistoryResult> {
+        let mut all = OracleTrackedState::<S>::default();
         for replica in &self.replicas {
             for slot in &replica.now {
                 all.join(self.scheme, slot.record.clone());
             }
         }
-        for piece in &self.flying {
+        for piece in &self.in_flight {
             all.join(self.scheme, piece.clone());
         }
         self.compare(&all)?;
-        match self.truth.has_vanished(all.held.truth, &self.scheme.shown(&all.state)) {
-            true => Err(Found::Lost),
+        match self.truth.has_lost_write(all.held.truth, &self.scheme.visible(&all.state)) {
+            true => Err(HistoryResult::Lost),
             false => Ok(()),
         }
     }
 
-    /// Compares what a piece shows with what must be alive in it.
-    fn compare(&self, piece: &Piece<S>) -> Result<(), Found> {
-        let shown = self.scheme.shown(&piece.state);
-        for (shown, (at_least, at_most)) in shown.into_iter().zip(self.truth.shown(piece.held)) {
-            if at_least & !shown != 0 {
-                return Err(Found::Lost);
+    /// Compares the visible values of a state with the oracle.
+    fn compare(&self, piece: &OracleTrackedState<S>) -> Result<(), HistoryResult> {
+        let visible = self.scheme.visible(&piece.state);
+        for (visible, (at_least, at_most)) in
+            visible.into_iter().zip(self.truth.visible(piece.held))
+        {
+            if at_least & !visible != 0 {
+                return Err(HistoryResult::Lost);
             }
-            if shown & !at_most != 0 {
-                return Err(Found::Returned);
+            if visible & !at_most != 0 {
+                return Err(HistoryResult::Resurrected);
             }
         }
         if self.truth.claimed(|dot| S::knows(&piece.state, dot)) != piece.held.truth {
@@ -289,52 +294,52 @@ impl<'a, S: Scheme> World<'a, S> {
     }
 }
 
-impl<S: Scheme> Replica<S> {
+impl<S: CausalityScheme> OracleReplica<S> {
     fn new(actor: Actor) -> Self {
-        Replica {
+        OracleReplica {
             actor,
             unclean_starts: 0,
             role_changes: 0,
-            role: Role::Owner,
-            lease: Lease::resume(0),
-            lease_end: 0,
-            lease_end_at_last_sync: 0,
+            role: ReplicaRole::Owner,
+            reservation: CounterReservation::resume(0),
+            reservation_end: 0,
+            reservation_end_at_last_sync: 0,
             now: Default::default(),
             synced: Default::default(),
         }
     }
 
-    fn slot(&self) -> &Slot<S> {
+    fn slot(&self) -> &RoleStorage<S> {
         &self.now[self.role as usize]
     }
 
-    fn slot_mut(&mut self) -> &mut Slot<S> {
+    fn slot_mut(&mut self) -> &mut RoleStorage<S> {
         &mut self.now[self.role as usize]
     }
 
-    fn standing(&self) -> Standing {
-        Standing {
+    fn actor_state(&self) -> ActorState {
+        ActorState {
             actor: self.actor,
             unclean_starts: self.unclean_starts,
             role_changes: self.role_changes,
         }
     }
 
-    /// The next counter; other keys of the partition may have taken some between.
-    fn take_counter(&mut self, chance: &mut SeededRng) -> u64 {
-        for _ in 0..chance.below(3) {
-            self.take_next(chance);
+    /// Issues the next counter, skipping some that other keys of the partition have used.
+    fn take_counter(&mut self, rng: &mut HistoryRng) -> u64 {
+        for _ in 0..rng.below(3) {
+            self.take_next(rng);
         }
-        self.take_next(chance)
+        self.take_next(rng)
     }
 
-    fn take_next(&mut self, chance: &mut SeededRng) -> u64 {
+    fn take_next(&mut self, rng: &mut HistoryRng) -> u64 {
         loop {
-            match self.lease.take() {
+            match self.reservation.take() {
                 Some(counter) => return counter,
                 None => {
-                    self.lease_end = self.lease.next_end(1 + chance.below(4));
-                    self.lease.extend_to(self.lease_end);
+                    self.reservation_end = self.reservation.next_end(1 + rng.below(4));
+                    self.reservation.extend_to(self.reservation_end);
                 }
             }
         }
@@ -342,103 +347,107 @@ impl<S: Scheme> Replica<S> {
 
     fn sync(&mut self) {
         self.synced = self.now.clone();
-        self.lease_end_at_last_sync = self.lease_end;
+        self.reservation_end_at_last_sync = self.reservation_end;
     }
 
-    /// All that was not synced is gone, except the lease, which is always synced first.
+    /// Discards all unsynced data. The counter reservation is always synced.
     fn crash(&mut self, scheme: &S) {
         self.now = self.synced.clone();
-        self.lease_end = scheme.lease_after_crash(self.lease_end, self.lease_end_at_last_sync);
-        self.lease = Lease::resume(self.lease_end);
+        self.reservation_end =
+            scheme.reservation_after_crash(self.reservation_end, self.reservation_end_at_last_sync);
+        self.reservation = CounterReservation::resume(self.reservation_end);
         self.unclean_starts += 1;
     }
 
-    /// Stops and starts in good order.
+    /// Shuts down cleanly and restarts.
     fn restart(&mut self) {
         self.sync();
-        self.lease = Lease::resume(self.lease_end);
+        self.reservation = CounterReservation::resume(self.reservation_end);
     }
 
-    /// The record is gone for good, with its note or without; the lease is not.
-    fn forget(&mut self, chance: &mut SeededRng) {
-        let with_note = chance.below(4) > 0;
+    /// Permanently loses the record and possibly its note, but not the counter reservation.
+    fn forget(&mut self, rng: &mut HistoryRng) {
+        let with_note = rng.below(4) > 0;
         for slot in [&mut self.now[self.role as usize], &mut self.synced[self.role as usize]] {
-            slot.record = Piece::default();
+            slot.record = OracleTrackedState::default();
             slot.note = slot.note.filter(|_| !with_note);
         }
     }
 
-    /// Everything is gone. The node goes on as a new incarnation; its roles are known from the
-    /// view.
+    /// Loses all data. The node continues as a new incarnation and learns its role from the view.
     fn lose_disk(&mut self) {
         let Actor { node, incarnation } = self.actor;
         let (role, role_changes) = (self.role, self.role_changes);
-        *self = Replica { role, role_changes, ..Replica::new(Actor::new(node, incarnation + 1)) };
+        *self = OracleReplica {
+            role,
+            role_changes,
+            ..OracleReplica::new(Actor::new(node, incarnation + 1))
+        };
     }
 
-    /// Owner becomes fallback, or fallback becomes owner again. What it held so far stays where it
-    /// is, is handed to the others and deleted, or is dropped.
-    fn change_role(&mut self, chance: &mut SeededRng) -> Option<Piece<S>> {
-        let handed_off = match chance.below(3) {
+    /// Switches between owner and fallback. The previous role's record is kept, handed off or
+    /// dropped.
+    fn change_role(&mut self, rng: &mut HistoryRng) -> Option<OracleTrackedState<S>> {
+        let handed_off = match rng.below(3) {
             0 => None,
             1 => Some(std::mem::take(self.slot_mut()).record),
             _ => {
-                *self.slot_mut() = Slot::default();
+                *self.slot_mut() = RoleStorage::default();
                 None
             }
         };
         self.role_changes += 1;
         self.role = match self.role {
-            Role::Owner => Role::Fallback,
-            Role::Fallback => Role::Owner,
+            ReplicaRole::Owner => ReplicaRole::Fallback,
+            ReplicaRole::Fallback => ReplicaRole::Owner,
         };
         handed_off
     }
 }
 
-impl<S: Scheme> Piece<S> {
+impl<S: CausalityScheme> OracleTrackedState<S> {
     fn join(&mut self, scheme: &S, other: Self) {
         scheme.join(&mut self.state, other.state);
         self.held.join(other.held);
     }
 }
 
-// By hand, because a derive would ask it of the scheme too.
-impl<S: Scheme> Clone for Piece<S> {
+// Implemented manually because a derive would also require the trait of the scheme.
+impl<S: CausalityScheme> Clone for OracleTrackedState<S> {
     fn clone(&self) -> Self {
-        Piece { state: self.state.clone(), held: self.held }
+        OracleTrackedState { state: self.state.clone(), held: self.held }
     }
 }
 
-impl<S: Scheme> Clone for Slot<S> {
+impl<S: CausalityScheme> Clone for RoleStorage<S> {
     fn clone(&self) -> Self {
-        Slot { record: self.record.clone(), note: self.note }
+        RoleStorage { record: self.record.clone(), note: self.note }
     }
 }
 
-impl<S: Scheme> Default for Piece<S> {
+impl<S: CausalityScheme> Default for OracleTrackedState<S> {
     fn default() -> Self {
-        Piece { state: S::State::default(), held: Held::default() }
+        OracleTrackedState { state: S::State::default(), held: ContainedWrites::default() }
     }
 }
 
-impl<S: Scheme> Default for Slot<S> {
+impl<S: CausalityScheme> Default for RoleStorage<S> {
     fn default() -> Self {
-        Slot { record: Piece::default(), note: None }
+        RoleStorage { record: OracleTrackedState::default(), note: None }
     }
 }
 
-impl<S: Scheme> Default for Seen<S> {
+impl<S: CausalityScheme> Default for OracleClientContext<S> {
     fn default() -> Self {
-        Seen { context: S::Context::default(), truth: 0 }
+        OracleClientContext { context: S::Context::default(), truth: 0 }
     }
 }
 
-/// Seeded chance: splitmix64 (Steele, Lea and Flood, 2014).
-struct SeededRng(u64);
+/// A seeded pseudo-random number generator: splitmix64 (Steele, Lea and Flood, 2014).
+struct HistoryRng(u64);
 
-impl SeededRng {
-    /// A number from 0 to `end` - 1. The bias is far below what these tests could notice.
+impl HistoryRng {
+    /// Returns a number below `end`. The modulo bias is negligible for these tests.
     fn below(&mut self, end: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;

@@ -1,102 +1,105 @@
-//! Ways to keep causality: ours, ours with one rule taken out, and two that are in wide use.
+//! Causality schemes: Atoll's, Atoll's with one rule disabled, and two in common use.
 
-use atoll_antientropy::{Actor, Context, Dot, DotNote, Event, Interval, Kind, Standing, State};
+use atoll_antientropy::{
+    Actor, ActorState, CausalContext, CrdtState, Dot, DotEvent, DotInterval, DotNote, Kind,
+};
 use bytes::Bytes;
 use crdts::{CmRDT, CvRDT, MVReg, VClock};
 
-use crate::oracle::truth::{Act, Deed, Sort};
+use crate::oracle::truth::{PositionAction, PositionType, WriteActions};
 
-/// A way to keep the state of a key and the contexts of clients.
-pub trait Scheme {
+/// A representation of key states and client contexts.
+pub trait CausalityScheme {
     type State: Clone + Default;
     type Context: Clone + Default;
 
-    /// How many different deeds there are to choose from.
-    const DEEDS: u64;
+    /// The number of distinct writes to choose from.
+    const ACTION_COUNT: u64;
 
-    /// Whether it matters if a client says nothing or says that it has seen nothing.
-    fn may_say_nothing(&self) -> bool {
+    /// Returns true if omitting the context differs from sending an empty one.
+    fn context_is_optional(&self) -> bool {
         false
     }
 
-    /// What the key consists of.
-    fn places(&self) -> Vec<Sort> {
-        vec![Sort::Values]
+    /// Returns the type of each position of the key.
+    fn positions(&self) -> Vec<PositionType> {
+        vec![PositionType::Values]
     }
 
-    /// Three puts to a delete.
-    fn deed(&self, which: u64) -> Deed {
-        vec![(0, if which > 0 { Act::Put } else { Act::Take })]
+    /// Returns the actions of write `which`. By default, three of four are puts and one is a
+    /// delete.
+    fn actions(&self, which: u64) -> WriteActions {
+        vec![(0, if which > 0 { PositionAction::Put } else { PositionAction::Remove })]
     }
 
-    /// The deed of a client who had seen `seen`, coordinated by `by`. `number` is the number of the
-    /// write, and what it puts. `None`: the scheme noticed that it cannot go on.
+    /// Applies a write with client context `seen` at coordinator `by`. `number` is both the index
+    /// and the value of the write. Returns `None` if the scheme detects an error.
     fn write(
         &self,
-        by: Coordinator<Self::State>,
+        by: CoordinatorInputs<Self::State>,
         seen: Option<&Self::Context>,
-        deed: &Deed,
+        actions: &WriteActions,
         number: usize,
         client: usize,
-    ) -> Option<Written<Self::State, Self::Context>>;
+    ) -> Option<SchemeWrite<Self::State, Self::Context>>;
 
     fn join(&self, state: &mut Self::State, other: Self::State);
     fn context(state: &Self::State) -> Self::Context;
-    fn learn(context: &mut Self::Context, other: &Self::Context);
-    /// What each place shows.
-    fn shown(&self, state: &Self::State) -> Vec<u64>;
-    /// Whether the state claims to know this write.
+    fn join_context(context: &mut Self::Context, other: &Self::Context);
+    /// Returns the visible value at each position.
+    fn visible(&self, state: &Self::State) -> Vec<u64>;
+    /// Returns true if the state's context contains this dot.
     fn knows(state: &Self::State, dot: &Dot) -> bool;
 
-    /// Where a lease goes on after a crash, given its end and what of it the last sync had written.
-    fn lease_after_crash(&self, end: u64, _end_at_last_sync: u64) -> u64 {
+    /// Returns the reservation end after a crash, given its current and last synced values.
+    fn reservation_after_crash(&self, end: u64, _end_at_last_sync: u64) -> u64 {
         end
     }
 }
 
-/// What a coordinator has at hand.
-pub struct Coordinator<'a, T> {
-    pub standing: Standing,
+/// The coordinator's state at the time of a write.
+pub struct CoordinatorInputs<'a, T> {
+    pub actor_state: ActorState,
     pub note: Option<&'a DotNote>,
     pub record: &'a T,
     pub counter: u64,
 }
 
-/// What comes of a write.
-pub struct Written<T, C> {
+/// The result of a write.
+pub struct SchemeWrite<T, C> {
     /// Joined into the coordinator's record and sent to the others.
     pub delta: T,
-    pub delta_knows: Knows,
+    pub delta_coverage: DeltaCoverage,
     pub note: Option<DotNote>,
     /// The context for the client.
     pub reply: C,
-    /// Whether the reply shows the client all values of the record.
+    /// True if the reply returns all values of the record to the client.
     pub reply_shows_record: bool,
 }
 
-/// What the context of a delta may claim to know.
-pub enum Knows {
-    /// The write alone.
+/// The writes that the context of a delta may cover.
+pub enum DeltaCoverage {
+    /// Only the write itself.
     Event,
-    /// And what its client had seen.
+    /// The write and the client's context.
     Seen,
-    /// And the whole record of the coordinator.
+    /// The write, the client's context and the coordinator's record.
     Record,
 }
 
-/// A deed on a single register: a put, or else a delete.
-fn value_of_deed(deed: &Deed, number: usize) -> Option<usize> {
-    (deed[0].1 == Act::Put).then_some(number)
+/// Returns the value of a register put, or `None` for a delete.
+fn value_of_actions(actions: &WriteActions, number: usize) -> Option<usize> {
+    (actions[0].1 == PositionAction::Put).then_some(number)
 }
 
-/// Exact contexts, as this crate keeps them.
-pub struct Exact {
-    without: Option<Rule>,
+/// Atoll's exact contexts.
+pub struct ExactScheme {
+    without: Option<CausalityRule>,
 }
 
-/// The rules that can be taken out.
+/// The rules that can be disabled.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Rule {
+pub enum CausalityRule {
     /// An event extends from the note, not from what the record contains.
     NoteNotRecord,
     /// A note from before an unclean start is not trusted.
@@ -105,157 +108,161 @@ pub enum Rule {
     RoleChanges,
     /// The reply to a put covers the request's context and the put, and no more.
     ReplyCoversOwn,
-    /// The end of a lease is synced before its counters are given.
-    LeaseFirst,
-    /// A tombstone is kept, however long ago its delete was.
+    /// A reservation is synced before its counters are issued.
+    ReservationFirst,
+    /// A tombstone is kept regardless of its age.
     TombstonesStay,
     /// A delete is an event, and enters the context.
     DeletesAreEvents,
 }
 
-impl Exact {
-    pub fn with_all_rules() -> Exact {
-        Exact { without: None }
+impl ExactScheme {
+    pub fn with_all_rules() -> ExactScheme {
+        ExactScheme { without: None }
     }
 
-    pub fn without(rule: Rule) -> Exact {
-        Exact { without: Some(rule) }
+    pub fn without(rule: CausalityRule) -> ExactScheme {
+        ExactScheme { without: Some(rule) }
     }
 
-    fn has(&self, rule: Rule) -> bool {
+    fn has(&self, rule: CausalityRule) -> bool {
         self.without != Some(rule)
     }
 
-    /// The write's event, as far as the rules go.
-    pub fn event<T>(&self, by: &Coordinator<T>, known: &Context) -> (Event, DotNote) {
-        let mut standing = by.standing;
-        if !self.has(Rule::UncleanStarts) {
-            standing.unclean_starts = 0;
+    /// Returns the event for a write under the enabled rules.
+    pub fn event<T>(
+        &self,
+        by: &CoordinatorInputs<T>,
+        known: &CausalContext,
+    ) -> (DotEvent, DotNote) {
+        let mut actor_state = by.actor_state;
+        if !self.has(CausalityRule::UncleanStarts) {
+            actor_state.unclean_starts = 0;
         }
-        if !self.has(Rule::RoleChanges) {
-            standing.role_changes = 0;
+        if !self.has(CausalityRule::RoleChanges) {
+            actor_state.role_changes = 0;
         }
-        let (mut event, note) = standing.event(by.note, by.counter);
-        if !self.has(Rule::NoteNotRecord) {
-            let own = |interval: &Interval| interval.actor == event.actor;
+        let (mut event, note) = actor_state.event(by.note, by.counter);
+        if !self.has(CausalityRule::NoteNotRecord) {
+            let own = |interval: &DotInterval| interval.actor == event.actor;
             let last = known.iter().filter(own).last();
-            event = Event { after: last.map_or(0, |interval| interval.hi), ..event };
+            event = DotEvent { after: last.map_or(0, |interval| interval.hi), ..event };
         }
         (event, note)
     }
 
-    /// Where a lease goes on after a crash.
-    pub fn lease(&self, end: u64, end_at_last_sync: u64) -> u64 {
-        if self.has(Rule::LeaseFirst) { end } else { end_at_last_sync }
+    /// Returns the reservation end after a crash.
+    pub fn reservation(&self, end: u64, end_at_last_sync: u64) -> u64 {
+        if self.has(CausalityRule::ReservationFirst) { end } else { end_at_last_sync }
     }
 }
 
-/// A register as a replica holds it; at first it has heard of nothing.
+/// A replica's register, initially unknown.
 #[derive(Clone)]
-pub struct Held(pub State);
+pub struct RegisterState(pub CrdtState);
 
-impl Default for Held {
-    fn default() -> Held {
-        Held(State::unknown(Kind::Register))
+impl Default for RegisterState {
+    fn default() -> RegisterState {
+        RegisterState(CrdtState::unknown(Kind::Register))
     }
 }
 
-impl Scheme for Exact {
-    type State = Held;
-    type Context = Context;
-    const DEEDS: u64 = 4;
+impl CausalityScheme for ExactScheme {
+    type State = RegisterState;
+    type Context = CausalContext;
+    const ACTION_COUNT: u64 = 4;
 
     fn write(
         &self,
-        by: Coordinator<Held>,
-        seen: Option<&Context>,
-        deed: &Deed,
+        by: CoordinatorInputs<RegisterState>,
+        seen: Option<&CausalContext>,
+        actions: &WriteActions,
         number: usize,
         _: usize,
-    ) -> Option<Written<Held, Context>> {
-        let (seen, value) = (seen?, value_of_deed(deed, number));
+    ) -> Option<SchemeWrite<RegisterState, CausalContext>> {
+        let (seen, value) = (seen?, value_of_actions(actions, number));
         let (event, note) = self.event(&by, by.record.0.context());
         if seen.contains(&event.dot()) {
-            return None; // a counter given twice, and for once it shows
+            return None; // a counter was detectably reused
         }
         let delta = match value {
-            Some(number) => State::put(seen, event, value_of(number)),
-            None => State::delete(seen, event),
+            Some(number) => CrdtState::put(seen, event, value_of(number)),
+            None => CrdtState::delete(seen, event),
         };
         let delta = match value {
-            None if !self.has(Rule::DeletesAreEvents) => without_event(seen),
+            None if !self.has(CausalityRule::DeletesAreEvents) => without_event(seen),
             _ => delta,
         };
         let mut reply = delta.context().clone();
-        if !self.has(Rule::ReplyCoversOwn) {
+        if !self.has(CausalityRule::ReplyCoversOwn) {
             reply.join(by.record.0.context());
         }
-        Some(Written {
-            delta: Held(delta),
-            delta_knows: Knows::Seen,
+        Some(SchemeWrite {
+            delta: RegisterState(delta),
+            delta_coverage: DeltaCoverage::Seen,
             note: Some(note),
             reply,
             reply_shows_record: false,
         })
     }
 
-    fn join(&self, state: &mut Held, other: Held) {
+    fn join(&self, state: &mut RegisterState, other: RegisterState) {
         state.0.join(other.0);
-        if !self.has(Rule::TombstonesStay) && state.0.is_tombstone() {
-            *state = Held::default();
+        if !self.has(CausalityRule::TombstonesStay) && state.0.is_tombstone() {
+            *state = RegisterState::default();
         }
     }
 
-    fn context(state: &Held) -> Context {
+    fn context(state: &RegisterState) -> CausalContext {
         state.0.context().clone()
     }
 
-    fn learn(context: &mut Context, other: &Context) {
+    fn join_context(context: &mut CausalContext, other: &CausalContext) {
         context.join(other);
     }
 
-    fn shown(&self, state: &Held) -> Vec<u64> {
+    fn visible(&self, state: &RegisterState) -> Vec<u64> {
         vec![state.0.values().fold(0, |all, (_, value)| all | 1 << value[0])]
     }
 
-    fn knows(state: &Held, dot: &Dot) -> bool {
+    fn knows(state: &RegisterState, dot: &Dot) -> bool {
         state.0.context().contains(dot)
     }
 
-    fn lease_after_crash(&self, end: u64, end_at_last_sync: u64) -> u64 {
-        self.lease(end, end_at_last_sync)
+    fn reservation_after_crash(&self, end: u64, end_at_last_sync: u64) -> u64 {
+        self.reservation(end, end_at_last_sync)
     }
 }
 
-/// `crdts::MVReg` on servers, the usual way: a write's clock is the client's clock and the server's
-/// own new counter. Counters come from the same leases as ours, replies show the client all values:
-/// the best it can get.
+/// The usual server-side use of `crdts::MVReg`: a write's clock is the client's clock plus the
+/// server's new counter. To give it the best chance, counters use the same reservations as Atoll's
+/// and replies return all values.
 pub struct MultiValue;
 
-impl Scheme for MultiValue {
+impl CausalityScheme for MultiValue {
     /// A deleted value is `None`.
     type State = MVReg<Option<usize>, Actor>;
     type Context = VClock<Actor>;
-    const DEEDS: u64 = 4;
+    const ACTION_COUNT: u64 = 4;
 
     fn write(
         &self,
-        by: Coordinator<Self::State>,
+        by: CoordinatorInputs<Self::State>,
         seen: Option<&VClock<Actor>>,
-        deed: &Deed,
+        actions: &WriteActions,
         number: usize,
         _: usize,
-    ) -> Option<Written<Self::State, VClock<Actor>>> {
-        let (seen, value) = (seen?, value_of_deed(deed, number));
+    ) -> Option<SchemeWrite<Self::State, VClock<Actor>>> {
+        let (seen, value) = (seen?, value_of_actions(actions, number));
         let mut clock = seen.clone();
-        clock.apply(crdts::Dot::new(by.standing.actor, by.counter));
+        clock.apply(crdts::Dot::new(by.actor_state.actor, by.counter));
         let put = crdts::mvreg::Op::Put { clock, val: value };
         let (mut delta, mut record) = (MVReg::new(), by.record.clone());
         delta.apply(put.clone());
         record.apply(put);
-        Some(Written {
+        Some(SchemeWrite {
             delta,
-            delta_knows: Knows::Seen,
+            delta_coverage: DeltaCoverage::Seen,
             note: None,
             reply: record.read_ctx().add_clock,
             reply_shows_record: true,
@@ -270,11 +277,11 @@ impl Scheme for MultiValue {
         state.read_ctx().add_clock
     }
 
-    fn learn(context: &mut VClock<Actor>, other: &VClock<Actor>) {
+    fn join_context(context: &mut VClock<Actor>, other: &VClock<Actor>) {
         context.merge(other.clone());
     }
 
-    fn shown(&self, state: &Self::State) -> Vec<u64> {
+    fn visible(&self, state: &Self::State) -> Vec<u64> {
         vec![state.read().val.into_iter().flatten().fold(0, |all, number| all | 1 << number)]
     }
 
@@ -283,9 +290,9 @@ impl Scheme for MultiValue {
     }
 }
 
-/// Values under dots, and a plain version vector as context: a dotted version vector set (Preguiça
-/// and others, "Dotted version vectors", 2010), as Riak has it. Coordinators send their whole
-/// record, replies show the client all values.
+/// A dotted version vector set as in Riak (Preguiça et al., "Dotted version vectors", 2010): dotted
+/// values with a plain version vector as context. Coordinators replicate their full record, and
+/// replies return all values.
 pub struct PlainVector;
 
 #[derive(Clone, Default)]
@@ -294,30 +301,30 @@ pub struct DottedSet {
     clock: VClock<Actor>,
 }
 
-impl Scheme for PlainVector {
+impl CausalityScheme for PlainVector {
     type State = DottedSet;
     type Context = VClock<Actor>;
-    const DEEDS: u64 = 4;
+    const ACTION_COUNT: u64 = 4;
 
     fn write(
         &self,
-        by: Coordinator<DottedSet>,
+        by: CoordinatorInputs<DottedSet>,
         seen: Option<&VClock<Actor>>,
-        deed: &Deed,
+        actions: &WriteActions,
         number: usize,
         _: usize,
-    ) -> Option<Written<DottedSet, VClock<Actor>>> {
-        let (seen, value) = (seen?, value_of_deed(deed, number));
-        let dot = Dot { actor: by.standing.actor, counter: by.counter };
+    ) -> Option<SchemeWrite<DottedSet, VClock<Actor>>> {
+        let (seen, value) = (seen?, value_of_actions(actions, number));
+        let dot = Dot { actor: by.actor_state.actor, counter: by.counter };
         let mut record = by.record.clone();
         record.values.retain(|(dot, _)| dot.counter > seen.get(&dot.actor));
         record.values.extend(value.map(|number| (dot.clone(), number)));
         record.clock.merge(seen.clone());
         record.clock.apply(dot.into());
-        Some(Written {
+        Some(SchemeWrite {
             reply: record.clock.clone(),
             delta: record,
-            delta_knows: Knows::Record,
+            delta_coverage: DeltaCoverage::Record,
             note: None,
             reply_shows_record: true,
         })
@@ -338,11 +345,11 @@ impl Scheme for PlainVector {
         state.clock.clone()
     }
 
-    fn learn(context: &mut VClock<Actor>, other: &VClock<Actor>) {
+    fn join_context(context: &mut VClock<Actor>, other: &VClock<Actor>) {
         context.merge(other.clone());
     }
 
-    fn shown(&self, state: &DottedSet) -> Vec<u64> {
+    fn visible(&self, state: &DottedSet) -> Vec<u64> {
         vec![state.values.iter().fold(0, |all, (_, number)| all | 1 << number)]
     }
 
@@ -351,15 +358,15 @@ impl Scheme for PlainVector {
     }
 }
 
-/// A delete that says only what is gone.
-fn without_event(seen: &Context) -> State {
-    let mut bytes = vec![State::unknown(Kind::Register).encode()[0]];
+/// Returns a delete that has no event of its own.
+fn without_event(seen: &CausalContext) -> CrdtState {
+    let mut bytes = vec![CrdtState::unknown(Kind::Register).encode()[0]];
     seen.encode_into(&mut bytes);
     bytes.push(0);
-    State::decode(&bytes.into()).expect("a context and no values are a register")
+    CrdtState::decode(&bytes.into()).expect("a context and no values are a register")
 }
 
-/// A value of one byte, the number of its write.
+/// Returns a one-byte value containing the write's number.
 fn value_of(number: usize) -> Bytes {
     static NUMBERS: [u8; 64] = {
         let mut numbers = [0; 64];

@@ -1,197 +1,215 @@
-//! The oracle: causality as plain sets of writes, without dots, counters, contexts or intervals.
+//! The oracle, which tracks causality as plain sets of writes, without dots or contexts.
 //!
-//! A key is a row of *places*, each of one sort: a register has one place for values, a set one for
-//! each element, a map one for each field or element. A write acts on some of them, and that is all
-//! the oracle needs to know about kinds of values.
+//! A key is a list of typed *positions*: a register has one for its values, a set has one per
+//! element, and a map has one per field or element. A write acts on some positions, so the oracle
+//! needs no other knowledge of kinds.
 
 use atoll_antientropy::Dot;
 
-/// A set of writes of one history, by their numbers, as bits. A history has fewer than 63.
+/// A set of writes as a bit mask of their numbers. A history has fewer than 63 writes.
 ///
-/// A write that counts adds 2 to the power of its number: so the value of a counter tells which
-/// writes were counted, and one that was counted twice shows as another.
-pub type Writes = u64;
+/// An increment adds 2 to the power of its number, so a counter's value shows which writes were
+/// counted, and a double count appears as a different write.
+pub type WriteSet = u64;
 
-/// What a place shows.
+/// The type of a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sort {
-    /// All values that no known write has taken away: the writes that put them.
+pub enum PositionType {
+    /// The set of puts that no known write has removed.
     Values,
-    /// 1 while there is such a write, else 0.
+    /// 1 if there is a live addition, otherwise 0.
     Presence,
-    /// What was counted and not reset: the writes that are in it.
+    /// The set of increments that have not been reset.
     Count,
 }
 
-/// What a write does to one place.
+/// The action of a write on one position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Act {
-    /// Puts a value, and takes away those that its client had seen.
+pub enum PositionAction {
+    /// Writes a value and removes those that the client had seen.
     Put,
-    /// Makes it present; what its coordinator knew of there is replaced.
+    /// Adds presence, replacing the additions known to the coordinator.
     Add,
-    /// Takes away what its client had seen; resets what its coordinator knew of.
-    Take,
-    /// Counts, without a session.
+    /// Removes the writes that the client had seen, or resets those known to the coordinator.
+    Remove,
+    /// Increments without a session.
     Once,
-    /// Counts in a session, whose total is now this.
-    Session(Writes),
+    /// Increments in a session with this new total.
+    Session(WriteSet),
 }
 
-/// What a client wants done: acts on some places.
-pub type Deed = Vec<(usize, Act)>;
+/// The actions of one write, each with its position.
+pub type WriteActions = Vec<(usize, PositionAction)>;
 
-/// What a record or a message holds.
+/// The writes contained in a record or message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Held {
-    /// The writes that truly went into it.
-    pub truth: Writes,
-    /// The writes that may be in its counters: a total holds all that came before it.
-    pub counted: Writes,
+pub struct ContainedWrites {
+    /// The writes that were really joined into it.
+    pub truth: WriteSet,
+    /// The writes that its counters may include, since a total includes all earlier increments.
+    pub counted: WriteSet,
 }
 
-impl Held {
-    pub fn join(&mut self, other: Held) {
+impl ContainedWrites {
+    pub fn join(&mut self, other: ContainedWrites) {
         self.truth |= other.truth;
         self.counted |= other.counted;
     }
 }
 
 /// All writes of a history so far.
-pub struct Truth {
-    sorts: Vec<Sort>,
-    writes: Vec<Write>,
+pub struct Oracle {
+    position_types: Vec<PositionType>,
+    writes: Vec<OracleWrite>,
 }
 
-struct Write {
-    /// The name that the scheme under test gave it.
+struct OracleWrite {
+    /// The dot assigned by the scheme under test.
     dot: Dot,
-    marks: Vec<Mark>,
+    effects: Vec<PositionEffect>,
 }
 
-/// What a write has done to one place.
-struct Mark {
-    place: usize,
-    act: Act,
-    /// The writes that it takes away there, for certain.
-    takes: Writes,
-    /// The writes that it may have taken away there: of totals nobody can say.
-    may_take: Writes,
-    /// The writes that it counts there, for certain.
-    counts: Writes,
+/// The effect of a write on one position.
+struct PositionEffect {
+    position: usize,
+    action: PositionAction,
+    /// The writes that it definitely removes.
+    removes: WriteSet,
+    /// The writes that it may have removed as part of a total.
+    may_remove: WriteSet,
+    /// The increments that it definitely includes.
+    counts: WriteSet,
 }
 
-impl Truth {
-    pub fn new(sorts: Vec<Sort>) -> Truth {
-        Truth { sorts, writes: Vec::new() }
+impl Oracle {
+    pub fn new(position_types: Vec<PositionType>) -> Oracle {
+        Oracle { position_types, writes: Vec::new() }
     }
 
-    /// The number that the next write will have.
+    /// Returns the number of the next write.
     pub fn next(&self) -> usize {
         self.writes.len()
     }
 
-    /// Adds a write by a client who had seen `seen`, or said nothing, through a coordinator with
-    /// the given record. Returns what the write holds by itself.
-    pub fn add(&mut self, dot: Dot, deed: &Deed, seen: Option<Writes>, record: Held) -> Held {
+    /// Records a write with an optional client context `seen` at a coordinator with `record`.
+    /// Returns the writes contained in its delta.
+    pub fn add(
+        &mut self,
+        dot: Dot,
+        actions: &WriteActions,
+        seen: Option<WriteSet>,
+        record: ContainedWrites,
+    ) -> ContainedWrites {
         let own = 1 << self.next();
-        let mut held = Held { truth: own, counted: 0 };
-        let mut marks = Vec::new();
-        for &(place, act) in deed {
-            let mut mark = Mark { place, act, takes: 0, may_take: 0, counts: 0 };
-            match (act, self.sorts[place]) {
-                (Act::Take, Sort::Count) => {
-                    mark.takes = self.counts(place, record.truth);
-                    mark.may_take = record.counted;
+        let mut held = ContainedWrites { truth: own, counted: 0 };
+        let mut effects = Vec::new();
+        for &(position, action) in actions {
+            let mut effect =
+                PositionEffect { position, action, removes: 0, may_remove: 0, counts: 0 };
+            match (action, self.position_types[position]) {
+                (PositionAction::Remove, PositionType::Count) => {
+                    effect.removes = self.counts(position, record.truth);
+                    effect.may_remove = record.counted;
                     held.counted |= record.counted; // counted and reset
                 }
-                (Act::Put | Act::Take, _) => {
-                    let known = || record.truth | self.taken(place, record.truth);
-                    mark.takes = seen.unwrap_or_else(known);
+                (PositionAction::Put | PositionAction::Remove, _) => {
+                    let known = || record.truth | self.removed(position, record.truth);
+                    effect.removes = seen.unwrap_or_else(known);
                 }
-                (Act::Add, _) => mark.takes = self.alive(place, record.truth),
-                (Act::Once, _) => {
-                    mark.counts = own;
+                (PositionAction::Add, _) => effect.removes = self.alive(position, record.truth),
+                (PositionAction::Once, _) => {
+                    effect.counts = own;
                     held.counted |= own | record.counted;
                 }
-                (Act::Session(total), _) => {
-                    mark.counts = total;
+                (PositionAction::Session(total), _) => {
+                    effect.counts = total;
                     held.counted |= total;
                 }
             }
-            marks.push(mark);
+            effects.push(effect);
         }
-        self.writes.push(Write { dot, marks });
+        self.writes.push(OracleWrite { dot, effects });
         held
     }
 
-    /// What each place must show where exactly this is held: at least, and at most.
-    pub fn shown(&self, held: Held) -> Vec<(u64, u64)> {
-        let place = |(place, sort): (usize, &Sort)| match sort {
-            Sort::Values => (self.alive(place, held.truth), self.alive(place, held.truth)),
-            Sort::Presence => {
-                let is_present = u64::from(self.alive(place, held.truth) != 0);
+    /// Returns the lower and upper bound of each position's value for a state that contains `held`.
+    pub fn visible(&self, held: ContainedWrites) -> Vec<(u64, u64)> {
+        let bounds_at = |(bounds_at, position_type): (usize, &PositionType)| match position_type {
+            PositionType::Values => {
+                (self.alive(bounds_at, held.truth), self.alive(bounds_at, held.truth))
+            }
+            PositionType::Presence => {
+                let is_present = u64::from(self.alive(bounds_at, held.truth) != 0);
                 (is_present, is_present)
             }
-            Sort::Count => {
+            PositionType::Count => {
                 let at_least =
-                    self.counts(place, held.truth) & !self.may_be_taken(place, held.truth);
-                let counted = self.counts(place, !0) & held.counted;
-                (at_least, counted & !self.taken(place, held.truth))
+                    self.counts(bounds_at, held.truth) & !self.maybe_removed(bounds_at, held.truth);
+                let counted = self.counts(bounds_at, !0) & held.counted;
+                (at_least, counted & !self.removed(bounds_at, held.truth))
             }
         };
-        self.sorts.iter().enumerate().map(place).collect()
+        self.position_types.iter().enumerate().map(bounds_at).collect()
     }
 
-    /// The promise in its own words: of the writes that survived anywhere, each is there, or a
-    /// surviving write has taken it away. Returns whether neither holds for one.
-    pub fn has_vanished(&self, survived: Writes, shown: &[u64]) -> bool {
-        self.marks(survived).any(|(number, mark)| {
-            let is_there = match (self.sorts[mark.place], mark.act) {
-                (_, Act::Take) => return false,
-                (Sort::Presence, _) => shown[mark.place] != 0,
-                (Sort::Values | Sort::Count, _) => shown[mark.place] & (1 << number) != 0,
+    /// Returns true if a surviving write is neither visible nor removed by another surviving write.
+    pub fn has_lost_write(&self, survived: WriteSet, visible: &[u64]) -> bool {
+        self.effects(survived).any(|(number, effect)| {
+            let is_there = match (self.position_types[effect.position], effect.action) {
+                (_, PositionAction::Remove) => return false,
+                (PositionType::Presence, _) => visible[effect.position] != 0,
+                (PositionType::Values | PositionType::Count, _) => {
+                    visible[effect.position] & (1 << number) != 0
+                }
             };
-            let is_own = !matches!(mark.act, Act::Session(_)) || mark.counts >> number & 1 != 0;
-            let taken = self.may_be_taken(mark.place, survived) & (1 << number) != 0;
-            is_own && !is_there && !taken
+            let is_own = !matches!(effect.action, PositionAction::Session(_))
+                || effect.counts >> number & 1 != 0;
+            let removed = self.maybe_removed(effect.position, survived) & (1 << number) != 0;
+            is_own && !is_there && !removed
         })
     }
 
-    /// The writes of which `knows` says that they are known.
-    pub fn claimed(&self, knows: impl Fn(&Dot) -> bool) -> Writes {
-        let claim = |(number, write): (usize, &Write)| u64::from(knows(&write.dot)) << number;
+    /// Returns the writes whose dots satisfy `knows`.
+    pub fn claimed(&self, knows: impl Fn(&Dot) -> bool) -> WriteSet {
+        let claim = |(number, write): (usize, &OracleWrite)| u64::from(knows(&write.dot)) << number;
         self.writes.iter().enumerate().map(claim).fold(0, |all, one| all | one)
     }
 
-    /// Puts and adds that no known write has taken away.
-    fn alive(&self, place: usize, known: Writes) -> Writes {
+    /// Returns the puts and additions that no known write has removed.
+    fn alive(&self, position: usize, known: WriteSet) -> WriteSet {
         let there = self
-            .at(place, known)
-            .filter(|(_, mark)| matches!(mark.act, Act::Put | Act::Add))
+            .at(position, known)
+            .filter(|(_, effect)| {
+                matches!(effect.action, PositionAction::Put | PositionAction::Add)
+            })
             .fold(0, |all, (number, _)| all | 1 << number);
-        there & !self.taken(place, known)
+        there & !self.removed(position, known)
     }
 
-    fn counts(&self, place: usize, known: Writes) -> Writes {
-        self.at(place, known).fold(0, |all, (_, mark)| all | mark.counts)
+    fn counts(&self, position: usize, known: WriteSet) -> WriteSet {
+        self.at(position, known).fold(0, |all, (_, effect)| all | effect.counts)
     }
 
-    fn taken(&self, place: usize, known: Writes) -> Writes {
-        self.at(place, known).fold(0, |all, (_, mark)| all | mark.takes)
+    fn removed(&self, position: usize, known: WriteSet) -> WriteSet {
+        self.at(position, known).fold(0, |all, (_, effect)| all | effect.removes)
     }
 
-    fn may_be_taken(&self, place: usize, known: Writes) -> Writes {
-        self.at(place, known).fold(0, |all, (_, mark)| all | mark.takes | mark.may_take)
+    fn maybe_removed(&self, position: usize, known: WriteSet) -> WriteSet {
+        self.at(position, known)
+            .fold(0, |all, (_, effect)| all | effect.removes | effect.may_remove)
     }
 
-    fn at(&self, place: usize, known: Writes) -> impl Iterator<Item = (usize, &Mark)> {
-        self.marks(known).filter(move |(_, mark)| mark.place == place)
+    fn at(
+        &self,
+        position: usize,
+        known: WriteSet,
+    ) -> impl Iterator<Item = (usize, &PositionEffect)> {
+        self.effects(known).filter(move |(_, effect)| effect.position == position)
     }
 
-    fn marks(&self, known: Writes) -> impl Iterator<Item = (usize, &Mark)> {
+    fn effects(&self, known: WriteSet) -> impl Iterator<Item = (usize, &PositionEffect)> {
         let writes = self.writes.iter().enumerate();
         let known = writes.filter(move |(number, _)| known & (1 << number) != 0);
-        known.flat_map(|(number, write)| write.marks.iter().map(move |mark| (number, mark)))
+        known.flat_map(|(number, write)| write.effects.iter().map(move |effect| (number, effect)))
     }
 }

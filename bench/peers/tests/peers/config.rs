@@ -8,8 +8,8 @@ const EXAMPLE: &str = include_str!("../../example.toml");
 fn example_is_valid_and_shows_the_defaults() {
     let work = |config: &Config| {
         let run = &config.run;
-        let pace = atoll_bench::Pace::Closed(Some(run.sessions()));
-        format!("{:?} {}", atoll_bench::Run { pace, ..run.clone() }, config.rounds)
+        let pace = atoll_bench::LoadPace::Closed(Some(run.sessions()));
+        format!("{:?} {}", atoll_bench::RunSettings { pace, ..run.clone() }, config.rounds)
     };
     let defaults = work(&Config::parse("[[peer]]\nkind = 'atoll'").unwrap());
     let example = Config::parse(EXAMPLE).unwrap();
@@ -41,7 +41,7 @@ fn invalid_setting_is_named_in_the_error() {
         ("[[peer]]\nkind = 'redis'", "missing field `address`"),
         ("[[peer]]\nkind = 'redis'\naddress = 'a:1'\nhost = 'b'", "unknown field `host`"),
         ("[[peer]]\nkind = 'redis'\naddress = 'a:1'\nwait = 1\nwaitaof = 1", "used together"),
-        ("[[peer]]\nkind = 'cql'\nnodes = []\nr = 'most'", "\"most\" is no level"),
+        ("[[peer]]\nkind = 'cql'\nnodes = []\nr = 'most'", "invalid consistency level \"most\""),
         ("[work]\nfor = '5 apples'", "for = \"5 apples\""),
         ("[work]\ndist = 'fair'", "dist = \"fair\""),
         ("[work]\nkeys = 'many'", "keys = \"many\""),
@@ -51,7 +51,7 @@ fn invalid_setting_is_named_in_the_error() {
         ("[work]\nkeys = 1\nconcurrency = 2", "1 keys cannot be divided among 2 writers"),
         ("[work]\nvalue = '1024MiB'", "values of 1073741824 bytes"),
         ("[work]\nreads = nan", "read-ratio=NaN"),
-        ("[work]\nfor = '0s'", "the run must last"),
+        ("[work]\nfor = '0s'", "the duration and the operation count"),
         ("[work]\ndist = 'hotspot:101/1'", "hotspot operations in percent=101"),
     ] {
         let error = Config::parse(text).unwrap_err();

@@ -1,64 +1,71 @@
-//! A store in memory, which takes its time and notes what it is asked.
+//! An in-memory store with a fixed latency that logs its requests.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use async_trait::async_trait;
-use atoll_peers::{Peer, PeerError, Promise};
+use atoll_peers::{PeerError, PeerStore, StoreGuarantee};
 use bytes::Bytes;
 use tokio::time::sleep;
 
-/// What the store does, and what was done to it.
+/// The behavior and the contents of the fake store.
 #[derive(Clone)]
-pub struct Fake {
-    /// Before each answer.
-    pub takes: Duration,
-    /// Whether it says no to everything.
+pub struct FakeStore {
+    /// The delay before each response.
+    pub latency: Duration,
+    /// True if every request fails.
     pub refuses: bool,
-    /// Bytes of each value.
+    /// The length of each key's value.
     pub values: Rc<RefCell<BTreeMap<Vec<u8>, usize>>>,
-    /// What it heard, in the order of its coming.
-    pub asked: Rc<RefCell<Vec<String>>>,
+    /// The requests received, in order.
+    pub requests: Rc<RefCell<Vec<String>>>,
 }
 
-impl Default for Fake {
-    fn default() -> Fake {
-        let takes = Duration::from_millis(1);
-        Fake { takes, refuses: false, values: Rc::default(), asked: Rc::default() }
+impl Default for FakeStore {
+    fn default() -> FakeStore {
+        let latency = Duration::from_millis(1);
+        FakeStore { latency, refuses: false, values: Rc::default(), requests: Rc::default() }
     }
 }
 
-impl Fake {
-    /// What it heard, in the order of its coming.
-    pub fn asked(&self) -> Vec<String> {
-        self.asked.borrow().clone()
+impl FakeStore {
+    /// Returns the requests received, in order.
+    pub fn requests(&self) -> Vec<String> {
+        self.requests.borrow().clone()
     }
 
-    async fn hears(&self, what: &str, key: &[u8]) -> Result<(), PeerError> {
-        self.asked.borrow_mut().push(format!("{what} {}", String::from_utf8_lossy(key)));
-        sleep(self.takes).await;
+    async fn handle(&self, operation: &str, key: &[u8]) -> Result<(), PeerError> {
+        self.requests.borrow_mut().push(format!("{operation} {}", String::from_utf8_lossy(key)));
+        sleep(self.latency).await;
         if self.refuses { Err(PeerError("no".into())) } else { Ok(()) }
     }
 }
 
 #[async_trait(?Send)]
-impl Peer for Fake {
-    async fn another(&self) -> Result<Box<dyn Peer>, PeerError> {
+impl PeerStore for FakeStore {
+    async fn open_another(&self) -> Result<Box<dyn PeerStore>, PeerError> {
         Ok(Box::new(self.clone()))
     }
 
-    async fn promise(&mut self) -> Result<Promise, PeerError> {
+    async fn guarantee(&mut self) -> Result<StoreGuarantee, PeerError> {
         let version = "1".into();
-        Ok(Promise { version, copies: 1, acked_by: 1, fsynced_by: 0, read_from: 1, beside: None })
+        Ok(StoreGuarantee {
+            version,
+            copies: 1,
+            acked_by: 1,
+            fsynced_by: 0,
+            read_from: 1,
+            note: None,
+        })
     }
 
     async fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), PeerError> {
-        self.hears("put", key).await?;
+        self.handle("put", key).await?;
         self.values.borrow_mut().insert(key.to_vec(), value.len());
         Ok(())
     }
 
     async fn get(&mut self, key: &[u8]) -> Result<Option<usize>, PeerError> {
-        self.hears("get", key).await?;
+        self.handle("get", key).await?;
         Ok(self.values.borrow().get(key).copied())
     }
 }

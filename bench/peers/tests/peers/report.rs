@@ -1,46 +1,46 @@
-//! Which stores are compared with each other.
+//! Tests the choice of baseline for each store.
 
 use std::collections::BTreeMap;
 
 use atoll_bench::generator::micros;
 use atoll_peers::{
-    Promise,
+    StoreGuarantee,
     config::Config,
     load::Results,
-    report::{Ratio, Report},
+    report::{PeersReport, Ratio},
 };
 
-/// A mode is said in words, and two modes are alike only if every number is that bears on the work.
+/// Two guarantees are comparable only if all numbers that affect the workload are equal.
 #[test]
-fn like_is_compared_with_like() {
-    let promise = |[copies, acked_by, fsynced_by, read_from]: [u32; 4]| Promise {
+fn guarantees_are_formatted_and_compared_per_operation_type() {
+    let guarantee = |[copies, acked_by, fsynced_by, read_from]: [u32; 4]| StoreGuarantee {
         version: copies.to_string(), // versions and remarks do not matter
         copies,
         acked_by,
         fsynced_by,
         read_from,
-        beside: None,
+        note: None,
     };
-    let atoll = promise([3, 2, 2, 2]);
-    for (other, words, puts, gets) in [
+    let atoll = guarantee([3, 2, 2, 2]);
+    for (other, text, puts, gets) in [
         ([3, 2, 2, 2], "2 of 3, fsynced", 0, 0),
         ([3, 2, 1, 1], "2 of 3, fsynced on 1", 1, 1),
         ([3, 2, 0, 2], "2 of 3, in memory", 1, 0),
         ([1, 1, 1, 1], "1 of 1, fsynced", 3, 2),
     ] {
-        let other = promise(other);
-        assert_eq!(other.to_string(), words);
-        assert_eq!(other.differences(&atoll, true, false).len(), puts, "puts, {words}");
-        assert_eq!(other.differences(&atoll, false, true).len(), gets, "gets, {words}");
+        let other = guarantee(other);
+        assert_eq!(other.to_string(), text);
+        assert_eq!(other.differences(&atoll, true, false).len(), puts, "puts, {text}");
+        assert_eq!(other.differences(&atoll, false, true).len(), gets, "gets, {text}");
     }
-    let told = promise([3, 2, 1, 2]).differences(&atoll, true, true);
-    assert_eq!(told, ["1 have fsynced it, not 2"]);
+    let differences = guarantee([3, 2, 1, 2]).differences(&atoll, true, true);
+    assert_eq!(differences, ["1 fsync a put, not 2"]);
 }
 
 /// A store's name, kind, number of acknowledging and of fsyncing copies, and rate in each round.
-type Row = (&'static str, &'static str, u32, u32, [f64; 3]);
+type PeerCase = (&'static str, &'static str, u32, u32, [f64; 3]);
 
-fn ratios(rows: &[Row]) -> Vec<Option<Ratio>> {
+fn ratios(rows: &[PeerCase]) -> Vec<Option<Ratio>> {
     let mut text = "[work]\nreads = 0\n".to_owned();
     let mut results = Vec::new();
     for &(name, kind, acked_by, fsynced_by, rates) in rows {
@@ -51,10 +51,10 @@ fn ratios(rows: &[Row]) -> Vec<Option<Ratio>> {
         };
         text += &format!("[[peer]]\nname = '{name}'\nkind = '{kind}'\n{address}\n");
         let version = String::new();
-        let promise =
-            Promise { version, copies: 3, acked_by, fsynced_by, read_from: 2, beside: None };
+        let guarantee =
+            StoreGuarantee { version, copies: 3, acked_by, fsynced_by, read_from: 2, note: None };
         results.push((
-            promise,
+            guarantee,
             Results {
                 ops_per_s: rates.into(),
                 generator_cores: vec![None; 3],
@@ -65,7 +65,7 @@ fn ratios(rows: &[Row]) -> Vec<Option<Ratio>> {
             },
         ));
     }
-    let report = Report::new(&Config::parse(&text).unwrap(), results);
+    let report = PeersReport::new(&Config::parse(&text).unwrap(), results);
     report.peers.into_iter().map(|peer| peer.ratio).collect()
 }
 
@@ -85,10 +85,10 @@ fn baseline_is_the_first_atoll_with_the_same_guarantees() {
         (2, "weak", 1.0, (1.0, 1.0)),
         (3, "weak", 1.5, (1.0, 2.0)),
     ] {
-        assert_eq!(found[peer], Some(Ratio { to: to.into(), median, range, unlike: vec![] }));
+        assert_eq!(found[peer], Some(Ratio { to: to.into(), median, range, differences: vec![] }));
     }
     let marked = found[4].as_ref().unwrap();
     assert_eq!((marked.to.as_str(), marked.median), ("strong", 5.0));
-    assert_eq!(marked.unlike.len(), 2, "{:?}", marked.unlike);
+    assert_eq!(marked.differences.len(), 2, "{:?}", marked.differences);
     assert_eq!(ratios(&rows[3..]), [None, None], "no peer is an Atoll cluster");
 }

@@ -1,7 +1,7 @@
-//! The real servers, on ports of their own and with their data in a folder that goes with them.
+//! Tests against real servers, each on its own ports and with a temporary data directory.
 //!
-//! A test whose server is not installed says so on stderr and ends; `cargo test servers --
-//! --nocapture` shows it.
+//! A test whose server is not installed prints a message to stderr and passes. Run
+//! `cargo test servers -- --nocapture` to see it.
 
 use std::{
     io::ErrorKind,
@@ -10,28 +10,29 @@ use std::{
     time::Duration,
 };
 
-use atoll_peers::{Peer, PeerError, config::Store, connect};
+use atoll_peers::{PeerError, PeerStore, config::StoreConfig, connect};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use super::{PATIENCE, keeps_the_contract};
+use super::{TIMEOUT, check_contract};
 
-/// A process that ends with its test.
-struct Server {
+/// A server process that is killed on drop.
+struct ServerProcess {
     process: Child,
     _data: TempDir,
 }
 
-impl Server {
-    /// Starts a program in a folder of its own; `None`, with a word, if it is not installed.
-    fn start(program: &str, arguments: &str) -> Option<Server> {
+impl ServerProcess {
+    /// Starts a program in a temporary directory. Prints a message and returns `None` if it is not
+    /// installed.
+    fn start(program: &str, arguments: &str) -> Option<ServerProcess> {
         let data = tempfile::tempdir().unwrap();
         let mut command = Command::new(program);
         command.args(arguments.split_whitespace()).current_dir(data.path());
         match command.stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
-            Ok(process) => Some(Server { process, _data: data }),
+            Ok(process) => Some(ServerProcess { process, _data: data }),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                eprintln!("skipped: there is no {program} here");
+                eprintln!("skipped: {program} is not installed");
                 None
             }
             Err(error) => panic!("cannot start {program}: {error}"),
@@ -39,76 +40,83 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
-        self.process.kill().expect("it is ours");
-        self.process.wait().expect("it was killed");
+        self.process.kill().expect("kill the server");
+        self.process.wait().expect("wait for the server");
     }
 }
 
-/// Ports that were free a moment ago.
+/// Returns ports that are currently free.
 fn ports<const COUNT: usize>() -> [u16; COUNT] {
     let listeners = [(); COUNT].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     listeners.map(|listener| listener.local_addr().unwrap().port())
 }
 
-/// Asks until the server has risen and promises something.
-async fn risen(store: &Store) -> Box<dyn Peer> {
-    let began = Instant::now();
+/// Connects repeatedly until the server reports its guarantees.
+async fn wait_until_ready(store: &StoreConfig) -> Box<dyn PeerStore> {
+    let started_at = Instant::now();
     loop {
-        let asked: Result<_, PeerError> = async {
-            let mut peer = connect(store, PATIENCE).await?;
-            peer.promise().await?;
+        let attempt: Result<_, PeerError> = async {
+            let mut peer = connect(store, TIMEOUT).await?;
+            peer.guarantee().await?;
             Ok(peer)
         }
         .await;
-        match asked {
+        match attempt {
             Ok(peer) => return peer,
-            Err(error) if began.elapsed() > RISING_MAX => panic!("it does not rise: {error}"),
+            Err(error) if started_at.elapsed() > STARTUP_TIMEOUT => {
+                panic!("the server did not start: {error}")
+            }
             Err(_) => sleep(Duration::from_millis(20)).await,
         }
     }
 }
 
-const RISING_MAX: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 mod redis {
     use super::*;
-    use atoll_peers::redis::RedisStore;
+    use atoll_peers::redis::RedisPeerSettings;
 
     /// A primary that fsyncs each write, and a replica that a put waits for.
     #[tokio::test]
-    async fn redis_keeps_the_contract() {
+    async fn redis_satisfies_the_contract() {
         let [port, second] = ports();
         let settings = "--bind 127.0.0.1 --save --appendonly yes --appendfsync always \
                         --repl-diskless-sync-delay 0";
-        let Some(_primary) = Server::start("redis-server", &format!("{settings} --port {port}"))
+        let Some(_primary) =
+            ServerProcess::start("redis-server", &format!("{settings} --port {port}"))
         else {
             return;
         };
-        let follows = format!("{settings} --port {second} --replicaof 127.0.0.1 {port}");
-        let _replica = Server::start("redis-server", &follows).expect("the first one was there");
+        let replica_args = format!("{settings} --port {second} --replicaof 127.0.0.1 {port}");
+        let _replica =
+            ServerProcess::start("redis-server", &replica_args).expect("redis-server is installed");
         let store = |port, wait| {
-            Store::Redis(RedisStore {
+            StoreConfig::Redis(RedisPeerSettings {
                 address: format!("127.0.0.1:{port}"),
                 wait: Some(wait),
                 waitaof: None,
             })
         };
 
-        let promise = keeps_the_contract(risen(&store(port, 1)).await).await;
-        assert_eq!(promise.to_string(), "2 of 2, fsynced on 1");
-        let alone = keeps_the_contract(risen(&store(port, 0)).await).await;
+        let guarantee = check_contract(wait_until_ready(&store(port, 1)).await).await;
+        assert_eq!(guarantee.to_string(), "2 of 2, fsynced on 1");
+        let alone = check_contract(wait_until_ready(&store(port, 0)).await).await;
         assert_eq!(alone.to_string(), "1 of 2, fsynced");
 
-        let refuses = async |store: Store| {
-            let mut redis = connect(&store, PATIENCE).await.unwrap();
-            redis.promise().await.unwrap_err().to_string()
+        let refuses = async |store: StoreConfig| {
+            let mut redis = connect(&store, TIMEOUT).await.unwrap();
+            redis.guarantee().await.unwrap_err().to_string()
         };
-        let lonely = refuses(store(port, 2)).await;
-        assert_eq!(lonely, "puts shall wait for 2 replicas and 1 follow");
+        let too_few_replicas = refuses(store(port, 2)).await;
+        assert_eq!(
+            too_few_replicas,
+            "puts are configured to wait for 2 replicas, but only 1 are online"
+        );
         let replica = refuses(store(second, 0)).await;
-        assert!(replica.contains("name its primary"), "{replica}");
+        assert!(replica.contains("to its primary"), "{replica}");
     }
 }
 
@@ -117,19 +125,19 @@ mod etcd {
     use atoll_peers::etcd::EtcdStore;
 
     #[tokio::test]
-    async fn etcd_keeps_the_contract() {
+    async fn etcd_satisfies_the_contract() {
         let [clients, members] = ports().map(|port: u16| format!("http://127.0.0.1:{port}"));
         let arguments = format!(
             "--data-dir . --listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {members} \
              --initial-advertise-peer-urls {members} --initial-cluster default={members}"
         );
-        let Some(_server) = Server::start("etcd", &arguments) else { return };
+        let Some(_server) = ServerProcess::start("etcd", &arguments) else { return };
         let store = |serializable| {
-            Store::Etcd(EtcdStore { endpoints: vec![clients.clone()], serializable })
+            StoreConfig::Etcd(EtcdStore { endpoints: vec![clients.clone()], serializable })
         };
         for serializable in [false, true] {
-            let promise = keeps_the_contract(risen(&store(serializable)).await).await;
-            assert_eq!(promise.to_string(), "1 of 1, fsynced");
+            let guarantee = check_contract(wait_until_ready(&store(serializable)).await).await;
+            assert_eq!(guarantee.to_string(), "1 of 1, fsynced");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `atoll bench diff`: what has changed from one saved report to another.
+//! `atoll bench diff`: compares saved benchmark reports.
 
 use std::{
     path::PathBuf,
@@ -6,24 +6,25 @@ use std::{
 };
 
 use atoll_bench::{
-    Compared, Diff, Finding, Limit, Trend, Unit,
+    Diff, Finding, Limit, MetricComparison, Trend, Unit,
     format::{grouped_rate, milliseconds, percent, sparkline},
 };
 use clap::Args;
 
 use super::show;
 use crate::{
-    exit::{Exit, Failed},
-    output::{self, Format},
+    exit::{CliError, Exit},
+    output::{self, OutputFormat},
 };
 
-/// What to compare.
+/// Arguments of `bench diff`.
 #[derive(Debug, Args)]
 pub struct DiffArgs {
     /// Saved reports: two (before and after) to compare them, or more to list them by start time
     #[arg(value_name = "REPORT", required = true, num_args = 2..)]
     reports: Vec<PathBuf>,
-    /// End with 9 if a figure gets worse by more, such as 'p99>+5%,stale>+0.1pp'; % of what it was, pp for shares, or ms
+    /// Exit with code 9 if a metric regresses beyond a limit, e.g. 'p99>+5%,stale>+0.1pp'. Units: %
+    /// (relative), pp (percentage points) or ms
     #[arg(long, value_name = "LIMITS", value_delimiter = ',')]
     fail_if: Vec<Limit>,
 }
@@ -34,49 +35,52 @@ Examples:
   atoll bench diff before.json after.json --fail-if 'p99>+5%,stale>+0.1pp,ops<-3%'
   atoll bench diff runs/*.json                    one row for each run, oldest first
 
-A change is called one if it is large enough to matter (5 % of a rate or latency, 0.1 points of a share) and
-chance alone would make it in less than one of a hundred comparisons. Seconds that follow each other are
-alike, which is allowed for; runs of ten seconds are the shortest that can be judged, and a minute is better.
+A difference is reported if it is large enough (5 % of a rate or latency, 0.1 percentage points of
+a ratio) and statistically significant (p < 0.01). The test accounts for autocorrelation between
+consecutive seconds. Runs must last at least 10 seconds; one minute is recommended.
 
-Figures: ops, reads.p50, reads.p99, reads.p99_9, writes.p50, writes.p99, writes.p99_9, stale, failed. p99 stands
-for that of reads and that of writes.
+Metrics: ops, reads.p50, reads.p99, reads.p99_9, writes.p50, writes.p99, writes.p99_9, stale,
+failed. p99 matches both reads.p99 and writes.p99.
 
-Two runs differ also because they are two. Who must be certain runs both in turns, A B A B, and compares twice.
+Results also vary from run to run. To confirm a difference, alternate the runs (A B A B) and
+compare both pairs.
 
-Exit codes: 0 compared, 2 no report or no limit, 9 a limit is exceeded.";
+Exit codes: 0 success, 2 invalid report or limit, 9 a limit was exceeded.";
 
 /// Prints the differences.
-pub fn diff(args: &DiffArgs, format: Format) -> Result<(), Failed> {
-    if let Some(unknown) = args.fail_if.iter().find(|limit| !Diff::knows(limit)) {
-        let what = format!("{unknown}: there is no figure {:?} in this unit", unknown.figure);
-        return Err(Failed::new(Exit::Refused, what).hint(Diff::names().join(", ")));
+pub fn diff(args: &DiffArgs, format: OutputFormat) -> Result<(), CliError> {
+    if let Some(unknown) = args.fail_if.iter().find(|limit| !Diff::is_valid_limit(limit)) {
+        let message =
+            format!("invalid limit {unknown}: no metric {:?} has this unit", unknown.metric);
+        return Err(CliError::new(Exit::Refused, message).hint(Diff::names().join(", ")));
     }
     let [before, after] = &args.reports[..] else { return trend(args, format) };
-    let diff = Diff::of(&show::read(before)?, &show::read(after)?);
+    let diff = Diff::new(&show::read(before)?, &show::read(after)?);
     match format {
-        Format::Json => output::json(&diff),
-        Format::Plain => {
-            output::rows(format, &[], &diff.figures.iter().map(plain).collect::<Vec<_>>())
+        OutputFormat::Json => output::json(&diff),
+        OutputFormat::Plain => {
+            output::rows(format, &[], &diff.metrics.iter().map(plain).collect::<Vec<_>>())
         }
-        Format::Table => table(&diff),
+        OutputFormat::Table => table(&diff),
     }
-    let is_there = |limit: &&Limit| diff.figures.iter().any(|it| limit.is_about(it.figure));
-    if let Some(limit) = args.fail_if.iter().find(|limit| !is_there(limit)) {
-        let what = format!("{limit}: one of the reports has no such figure");
-        return Err(Failed::new(Exit::Regression, what));
+    let is_present = |limit: &&Limit| diff.metrics.iter().any(|it| limit.applies_to(it.metric));
+    if let Some(limit) = args.fail_if.iter().find(|limit| !is_present(limit)) {
+        let message =
+            format!("cannot check limit {limit}: the metric is missing from one of the reports");
+        return Err(CliError::new(Exit::Regression, message));
     }
-    let beyond = diff.beyond(&args.fail_if);
-    let said = beyond.iter().map(|(limit, it)| {
-        let [before, after] = [it.before, it.after].map(|value| shown(it.unit, value));
-        format!("{} went from {before} to {after} ({limit})", it.figure)
+    let exceeded = diff.exceeded(&args.fail_if);
+    let messages = exceeded.iter().map(|(limit, it)| {
+        let [before, after] = [it.before, it.after].map(|value| format_value(it.unit, value));
+        format!("{} went from {before} to {after} ({limit})", it.metric)
     });
-    match said.collect::<Vec<_>>().join("; ") {
-        nothing if nothing.is_empty() => Ok(()),
-        said => Err(Failed::new(Exit::Regression, said)),
+    match messages.collect::<Vec<_>>().join("; ") {
+        empty if empty.is_empty() => Ok(()),
+        joined => Err(CliError::new(Exit::Regression, joined)),
     }
 }
 
-/// The columns of a trend: the figure's name, its heading and its unit.
+/// The columns of a trend: metric name, heading and unit.
 const TREND_COLUMNS: [(&str, &str, Unit); 7] = [
     ("ops", "ops/s", Unit::PerSecond),
     ("reads.p50", "reads p50 ms", Unit::Milliseconds),
@@ -88,54 +92,56 @@ const TREND_COLUMNS: [(&str, &str, Unit); 7] = [
 ];
 
 /// Prints one row for each of more than two reports.
-fn trend(args: &DiffArgs, format: Format) -> Result<(), Failed> {
+fn trend(args: &DiffArgs, format: OutputFormat) -> Result<(), CliError> {
     if !args.fail_if.is_empty() {
-        return Err(Failed::refused("--fail-if requires exactly two reports"));
+        return Err(CliError::refused("--fail-if requires exactly two reports"));
     }
     let read = |path: &PathBuf| Ok((path.display().to_string(), show::read(path)?));
-    let trend = Trend::of(args.reports.iter().map(read).collect::<Result<_, Failed>>()?);
+    let trend =
+        Trend::from_reports(args.reports.iter().map(read).collect::<Result<_, CliError>>()?);
     let mut rows = Vec::new();
     for run in &trend.runs {
-        let began = run.began_unix_s.map(|at| UNIX_EPOCH + Duration::from_secs(at));
-        let began =
-            began.map_or("-".into(), |at| humantime::format_rfc3339_seconds(at).to_string());
-        let mut row = vec![run.name.clone(), began, run.version.clone()];
-        row.extend(TREND_COLUMNS.map(|(figure, _, unit)| {
-            run.figures.get(figure).map_or("-".into(), |value| shown(unit, *value))
+        let started = run.started_unix_s.map(|at| UNIX_EPOCH + Duration::from_secs(at));
+        let started =
+            started.map_or("-".into(), |at| humantime::format_rfc3339_seconds(at).to_string());
+        let mut row = vec![run.name.clone(), started, run.version.clone()];
+        row.extend(TREND_COLUMNS.map(|(metric, _, unit)| {
+            run.metrics.get(metric).map_or("-".into(), |value| format_value(unit, *value))
         }));
         row.push(run.settings.join("; "));
         rows.push(row);
     }
-    if format == Format::Table {
+    if format == OutputFormat::Table {
         // Only the last twelve runs, to keep the columns narrow.
         let last = &trend.runs[trend.runs.len().saturating_sub(12)..];
         let mut row = vec![String::new(); 3];
-        row.extend(TREND_COLUMNS.map(|(figure, ..)| {
-            sparkline(&last.iter().map(|run| run.figures.get(figure).copied()).collect::<Vec<_>>())
+        row.extend(TREND_COLUMNS.map(|(metric, ..)| {
+            sparkline(&last.iter().map(|run| run.metrics.get(metric).copied()).collect::<Vec<_>>())
         }));
         rows.push(row);
     }
-    let figures = TREND_COLUMNS.map(|(_, heading, _)| heading);
-    let headings = [&["", "began", "version"][..], &figures, &["other settings"]].concat();
+    let metric_headings = TREND_COLUMNS.map(|(_, heading, _)| heading);
+    let headings =
+        [&["", "started", "version"][..], &metric_headings, &["other settings"]].concat();
     output::table(format, &trend, &headings, rows, "");
     Ok(())
 }
 
 fn table(diff: &Diff) {
     if !diff.settings.is_empty() {
-        println!("\x1b[1;33mnot the same work\x1b[0m: {}\n", diff.settings.join("; "));
+        println!("\x1b[1;33mworkloads differ\x1b[0m: {}\n", diff.settings.join("; "));
     }
-    let rows: Vec<Vec<String>> = diff.figures.iter().map(row).collect();
-    output::rows(Format::Table, &["", "before", "after", "change", "p-value", ""], &rows);
-    let changed = diff.figures.iter().filter(|it| it.finding != Finding::Same).count();
+    let rows: Vec<Vec<String>> = diff.metrics.iter().map(row).collect();
+    output::rows(OutputFormat::Table, &["", "before", "after", "change", "p-value", ""], &rows);
+    let changed = diff.metrics.iter().filter(|it| it.finding != Finding::Same).count();
     match changed {
-        0 => println!("\nno difference that matters and is not chance"),
-        1 => println!("\n1 figure differs"),
-        changed => println!("\n{changed} figures differ"),
+        0 => println!("\nno significant difference"),
+        1 => println!("\n1 metric differs"),
+        changed => println!("\n{changed} metrics differ"),
     }
 }
 
-fn row(it: &Compared) -> Vec<String> {
+fn row(it: &MetricComparison) -> Vec<String> {
     let change = match it.unit {
         Unit::Share => format!("{:+.2} pp", (it.after - it.before) * 100.0),
         _ if it.before == 0.0 => "-".to_owned(),
@@ -147,15 +153,15 @@ fn row(it: &Compared) -> Vec<String> {
         Some(p) => format!("{p:.3}"),
     };
     let name = match it.unit {
-        Unit::PerSecond => format!("{}/s", it.figure),
-        Unit::Milliseconds => format!("{} ms", it.figure),
-        Unit::Share => format!("{} %", it.figure),
+        Unit::PerSecond => format!("{}/s", it.metric),
+        Unit::Milliseconds => format!("{} ms", it.metric),
+        Unit::Share => format!("{} %", it.metric),
     };
-    let [before, after] = [it.before, it.after].map(|value| shown(it.unit, value));
+    let [before, after] = [it.before, it.after].map(|value| format_value(it.unit, value));
     vec![name, before, after, change, p, finding(it.finding).to_owned()]
 }
 
-fn plain(it: &Compared) -> Vec<String> {
+fn plain(it: &MetricComparison) -> Vec<String> {
     let p = it.p_value.map_or("n/a".to_owned(), |p| p.to_string());
     let finding = match it.finding {
         Finding::Same => "same",
@@ -163,7 +169,7 @@ fn plain(it: &Compared) -> Vec<String> {
         Finding::Worse => "worse",
         Finding::Unknown => "unknown",
     };
-    vec![it.figure.to_owned(), it.before.to_string(), it.after.to_string(), p, finding.to_owned()]
+    vec![it.metric.to_owned(), it.before.to_string(), it.after.to_string(), p, finding.to_owned()]
 }
 
 fn finding(finding: Finding) -> &'static str {
@@ -171,11 +177,11 @@ fn finding(finding: Finding) -> &'static str {
         Finding::Same => "",
         Finding::Better => "\u{25b2} better",
         Finding::Worse => "\u{25bc} worse",
-        Finding::Unknown => "? too short to know",
+        Finding::Unknown => "? run too short",
     }
 }
 
-fn shown(unit: Unit, value: f64) -> String {
+fn format_value(unit: Unit, value: f64) -> String {
     match unit {
         Unit::PerSecond => grouped_rate(value),
         Unit::Milliseconds => milliseconds(value),

@@ -1,91 +1,94 @@
-//! `atoll bench model`: how fresh and how fast reads would be, reckoned from how long messages take.
+//! `atoll bench model`: predicts staleness and latency from message delay distributions.
 
 use std::sync::Arc;
 
 use atoll_bench::{
-    Asks, Expected, Heard, NothingMeasured, Published, Reader, Safety, Set, Setting, World, expect,
-    parse::count, usual_patience,
+    HopSamples, LatencyModel, LatencySet, ModelAckLevel, ModelPrediction, ModelReader,
+    NothingMeasured, PublishedLatencies, QuorumSetting, ReadStrategy, default_hedge_delay,
+    parse::count, predict,
 };
 use clap::{Args, ValueEnum};
 use rand::{SeedableRng as _, rngs::SmallRng};
 use serde::Serialize;
 
 use crate::{
-    exit::{Exit, Failed},
-    output::{self, Format},
+    exit::{CliError, Exit},
+    output::{self, OutputFormat},
     request::connect,
 };
 
-/// What to reckon.
+/// Arguments of `bench model`.
 #[derive(Debug, Args)]
 pub struct ModelArgs {
-    /// A published set of latencies
+    /// Use a published set of latency distributions
     #[arg(long, value_enum, required_unless_present = "live")]
-    set: Option<SetName>,
-    /// The running cluster: what its nodes have measured of each other lately
+    set: Option<LatencySetArg>,
+    /// Use the inter-node latencies that the running cluster has measured recently
     #[arg(long, conflicts_with = "set")]
     live: bool,
-    /// Replicas of a key [default: 3; with --live those of the cluster]
+    /// Replication factor [default: 3; with --live, the cluster's]
     #[arg(short, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
     n: Option<u8>,
-    /// Answers that a read waits for [default: one row for each possibility]
+    /// Read quorum [default: one row for each value from 1 to N]
     #[arg(short, value_name = "R")]
     r: Option<u8>,
-    /// Acknowledgements that a write waits for [default: one row for each possibility]
+    /// Write quorum [default: one row for each value from 1 to N]
     #[arg(short, value_name = "W")]
     w: Option<u8>,
-    /// How many replicas a read asks [default: all, as in the paper; with --live hedged, as nodes do]
+    /// Replicas that a read contacts [default: all, as in the paper; hedged with --live]
     #[arg(long, value_enum)]
-    ask: Option<Whom>,
-    /// How many writes and reads to try; 10M is understood
+    fanout: Option<ReadFanoutArg>,
+    /// Number of simulated write/read pairs, e.g. 10M
     #[arg(long, value_name = "N", default_value = "1M", value_parser = count)]
     trials: u32,
-    /// Draw the same times as another run with this seed
+    /// Random seed; the same seed gives the same samples
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     seed: u64,
 }
 
-/// The published sets.
+/// The published latency sets.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum SetName {
+enum LatencySetArg {
     /// LinkedIn, solid state disks
     LnkdSsd,
     /// LinkedIn, spinning disks
     LnkdDisk,
     /// Yammer
     Ymmr,
-    /// Each replica in a place of its own, 75 ms from the others
+    /// Each replica in its own data center, 75 ms from the others
     Wan,
 }
 
-/// Whom a read asks.
+/// The replicas that a read contacts.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Whom {
-    /// Every replica, and the first answers count
+enum ReadFanoutArg {
+    /// All replicas; the first R responses are used
     All,
-    /// The r nearest
+    /// The R nearest replicas
     Fewest,
-    /// The r nearest, and one more if they are slower than 19 of 20 answers: as this store does
+    /// The R nearest, plus one more after the p95 response time (Atoll's behavior)
     Hedged,
 }
 
 pub const HELP: &str = "\
 Examples:
-  atoll bench model --set lnkd-disk                 every R and W for three replicas
-  atoll bench model --set lnkd-disk -r 1 -w 1       one of them, with its curve
-  atoll bench model --set wan -n 5 --ask hedged     if reads ask only whom they need
-  atoll bench model --live                          the running cluster, as it is just now
+  atoll bench model --set lnkd-disk                  all R and W for three replicas
+  atoll bench model --set lnkd-disk -r 1 -w 1        one setting, with its freshness curve
+  atoll bench model --set wan -n 5 --fanout hedged   reads contact only the replicas they need
+  atoll bench model --live                           use the running cluster's latencies
 
-The model is WARS (Bailis and others, \"Probabilistically bounded staleness\", VLDB 2012). `fresh at
-once` is the share of reads that show a write although they are sent the moment it is acknowledged;
-`99.9 % after` how long one has to wait for so many. It knows of no repair and no failure. --live
-asks the nodes for the latencies that they measure all the time; they know only what there was
-traffic for. The paper's search for that time stopped at the first lucky step, so its figures are
-5 to 13 % lower than the exact ones.";
+The model is WARS (Bailis et al., \"Probabilistically bounded staleness\", VLDB 2012). `fresh at
+t=0` is the percentage of reads that return a write when sent immediately after its acknowledgement.
+`99 % after` and `99.9 %` are the delays after which that percentage of reads is fresh. The model
+ignores repair and failures.
 
-/// A setting and what to expect of it, in milliseconds.
+--live uses the latencies that the nodes measure continuously, so it needs recent traffic. The
+paper's search for the delay stopped at the first sample that met the target, so its results are
+5 to 13 % lower than the exact values.";
+
+/// The prediction for one quorum setting. Times are in milliseconds.
 #[derive(Debug, Serialize)]
-struct Row {
+struct ModelRow {
     r: u8,
     w: u8,
     read_p50_ms: f64,
@@ -94,101 +97,117 @@ struct Row {
     write_p50_ms: f64,
     write_p99_ms: f64,
     write_p99_9_ms: f64,
-    /// The share that is fresh at t = 0.
+    /// The fraction of reads that are fresh at t = 0.
     fresh_at_once: f64,
     fresh_99_after_ms: f64,
     fresh_99_9_after_ms: f64,
-    /// P(fresh | t): pairs of milliseconds and share.
+    /// P(fresh | t), as pairs of milliseconds and probability.
     curve: Vec<(f64, f64)>,
 }
 
 #[derive(Serialize)]
-struct Document<'a> {
+struct ModelReport<'a> {
     schema: &'static str,
     source: &'a str,
     n: u8,
     trials: u32,
     seed: u64,
-    rows: &'a [Row],
+    rows: &'a [ModelRow],
 }
 
 const SCHEMA: &str = "atoll.model/v1";
 
-/// Reckons it and prints what came of it.
-pub async fn model(args: &ModelArgs, cluster: Option<&str>, format: Format) -> Result<(), Failed> {
+/// Runs the simulation and prints the results.
+pub async fn model(
+    args: &ModelArgs,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> Result<(), CliError> {
     if args.trials == 0 {
-        return Err(Failed::new(Exit::Refused, "--trials must be above 0"));
+        return Err(CliError::new(Exit::Refused, "--trials must be above 0"));
     }
     if args.live {
         return live(args, cluster, format).await;
     }
-    let set = Set::from(args.set.expect("required unless --live is given"));
+    let set = LatencySet::from(args.set.expect("required unless --live is given"));
     let n = args.n.unwrap_or(3);
     let settings = args.settings(n)?;
-    let rows = args.reckon(&Published { set, n }, settings, Whom::All);
-    print(args, set.word(), n, &rows, format);
+    let rows = args.simulate(&PublishedLatencies { set, n }, settings, ReadFanoutArg::All);
+    print(args, set.as_str(), n, &rows, format);
     Ok(())
 }
 
-/// The cluster that runs, by what its nodes tell.
-async fn live(args: &ModelArgs, cluster: Option<&str>, format: Format) -> Result<(), Failed> {
+/// Runs the model on latencies reported by the running cluster.
+async fn live(
+    args: &ModelArgs,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> Result<(), CliError> {
     let client = Arc::new(connect(cluster).await?);
-    let mut heard = Heard::default();
-    heard.listen(&client).await;
+    let mut measurements = HopSamples::default();
+    measurements.poll(&client).await;
     let view = client.view();
     client.close().await;
     let n = args.n.unwrap_or(view.bucket_n());
     if n > view.bucket_n() {
-        let what = format!("n={n}: the cluster keeps {} copies of a key", view.bucket_n());
-        return Err(Failed::new(Exit::Refused, what));
+        let message =
+            format!("n={n} exceeds the cluster's replication factor of {}", view.bucket_n());
+        return Err(CliError::new(Exit::Refused, message));
     }
     let settings = args.settings(n)?;
-    let world = heard.world(&view, n, Safety::Durable, Reader::Owner).map_err(unmeasured)?;
-    let rows = args.reckon(&world, settings, Whom::Hedged);
-    print(args, &format!("measured by {} nodes", heard.nodes()), n, &rows, format);
+    let latencies = measurements
+        .latency_model(&view, n, ModelAckLevel::Durable, ModelReader::Owner)
+        .map_err(no_measurements_error)?;
+    let rows = args.simulate(&latencies, settings, ReadFanoutArg::Hedged);
+    print(args, &format!("measured by {} nodes", measurements.nodes()), n, &rows, format);
     Ok(())
 }
 
-/// Why there is nothing to reckon with, and what to do.
-pub fn unmeasured(nothing: NothingMeasured) -> Failed {
-    Failed::new(Exit::Other, nothing.to_string())
-        .hint("atoll bench run --for 5s, or whatever load you have; then ask again")
+/// Returns the error for a cluster that has no latency measurements yet.
+pub fn no_measurements_error(error: NothingMeasured) -> CliError {
+    CliError::new(Exit::Other, error.to_string())
+        .hint("generate some load, e.g. with `atoll bench run --for 5s`, then retry")
 }
 
 impl ModelArgs {
-    /// Each r and w that was asked for, or all of them.
-    fn settings(&self, n: u8) -> Result<Vec<(u8, u8)>, Failed> {
-        let all = |chosen: Option<u8>, name: &str| match chosen {
+    /// Returns the requested (r, w) pairs. An unspecified value ranges from 1 to `n`.
+    fn settings(&self, n: u8) -> Result<Vec<(u8, u8)>, CliError> {
+        let all = |value: Option<u8>, name: &str| match value {
             None => Ok(1..=n),
-            Some(chosen) if (1..=n).contains(&chosen) => Ok(chosen..=chosen),
-            Some(chosen) => {
-                let what = format!("{name}={chosen}: must be from 1 to n={n}");
-                Err(Failed::new(Exit::Refused, what))
+            Some(value) if (1..=n).contains(&value) => Ok(value..=value),
+            Some(value) => {
+                let message = format!("{name}={value}: must be from 1 to n={n}");
+                Err(CliError::new(Exit::Refused, message))
             }
         };
         let (r, w) = (all(self.r, "r")?, all(self.w, "w")?);
         Ok(r.flat_map(|r| w.clone().map(move |w| (r, w))).collect())
     }
 
-    fn reckon(&self, world: &impl World, settings: Vec<(u8, u8)>, usually: Whom) -> Vec<Row> {
-        let mut dice = SmallRng::seed_from_u64(self.seed);
-        let asks = match self.ask.unwrap_or(usually) {
-            Whom::All => Asks::All,
-            Whom::Fewest => Asks::Fewest,
-            Whom::Hedged => Asks::Hedged(usual_patience(world, &mut dice)),
+    fn simulate(
+        &self,
+        latencies: &impl LatencyModel,
+        settings: Vec<(u8, u8)>,
+        default_fanout: ReadFanoutArg,
+    ) -> Vec<ModelRow> {
+        let mut rng = SmallRng::seed_from_u64(self.seed);
+        let fanout = match self.fanout.unwrap_or(default_fanout) {
+            ReadFanoutArg::All => ReadStrategy::All,
+            ReadFanoutArg::Fewest => ReadStrategy::Fewest,
+            ReadFanoutArg::Hedged => ReadStrategy::Hedged(default_hedge_delay(latencies, &mut rng)),
         };
-        let settings: Vec<Setting> =
-            settings.into_iter().map(|(r, w)| Setting { r, w, asks }).collect();
-        let expected = expect(world, &settings, self.trials.into(), &mut dice);
-        let row = |(setting, expected)| Row::of(setting, expected);
+        let settings: Vec<QuorumSetting> =
+            settings.into_iter().map(|(r, w)| QuorumSetting { r, w, strategy: fanout }).collect();
+        let expected = predict(latencies, &settings, self.trials.into(), &mut rng);
+        let row = |(setting, expected)| ModelRow::new(setting, expected);
         settings.iter().zip(&expected).map(row).collect()
     }
 }
 
-impl Row {
-    fn of(setting: &Setting, expected: &Expected) -> Row {
-        let Expected { fresh, read, write } = expected;
-        Row {
+impl ModelRow {
+    fn new(setting: &QuorumSetting, expected: &ModelPrediction) -> ModelRow {
+        let ModelPrediction { fresh, read, write } = expected;
+        ModelRow {
             r: setting.r,
             w: setting.w,
             read_p50_ms: read.quantile(0.5),
@@ -205,8 +224,8 @@ impl Row {
     }
 }
 
-/// P(fresh | t) at 0 and at 1, 2 and 5 times each power of ten, until all but one in 10,000 are fresh.
-fn curve(expected: &Expected) -> Vec<(f64, f64)> {
+/// Returns P(fresh | t) at 0 and at 1, 2 and 5 times each power of ten, until it reaches 99.99 %.
+fn curve(expected: &ModelPrediction) -> Vec<(f64, f64)> {
     let decades = (-2..8).map(|exponent| 10f64.powi(exponent));
     let grid = decades.flat_map(|decade| [1.0, 2.0, 5.0].map(|step| step * decade));
     let mut curve = Vec::new();
@@ -220,12 +239,12 @@ fn curve(expected: &Expected) -> Vec<(f64, f64)> {
     curve
 }
 
-fn print(args: &ModelArgs, source: &str, n: u8, rows: &[Row], format: Format) {
-    if format == Format::Json {
+fn print(args: &ModelArgs, source: &str, n: u8, rows: &[ModelRow], format: OutputFormat) {
+    if format == OutputFormat::Json {
         let &ModelArgs { trials, seed, .. } = args;
-        return output::json(&Document { schema: SCHEMA, source, n, trials, seed, rows });
+        return output::json(&ModelReport { schema: SCHEMA, source, n, trials, seed, rows });
     }
-    if format == Format::Table {
+    if format == OutputFormat::Table {
         println!("\x1b[1m{source}\x1b[0m   n={n}   {} trials\n", args.trials);
     }
     let headings = [
@@ -237,11 +256,11 @@ fn print(args: &ModelArgs, source: &str, n: u8, rows: &[Row], format: Format) {
         "write p50 ms",
         "p99",
         "p99.9",
-        "fresh at once %",
+        "fresh at t=0 %",
         "99 % after ms",
         "99.9 %",
     ];
-    let cells = |row: &Row| {
+    let cells = |row: &ModelRow| {
         let times = [row.read_p50_ms, row.read_p99_ms, row.read_p99_9_ms];
         let writes = [row.write_p50_ms, row.write_p99_ms, row.write_p99_9_ms];
         let mut cells = vec![row.r.to_string(), row.w.to_string()];
@@ -251,25 +270,25 @@ fn print(args: &ModelArgs, source: &str, n: u8, rows: &[Row], format: Format) {
         cells
     };
     output::rows(format, &headings, &rows.iter().map(cells).collect::<Vec<_>>());
-    if let ([only], Format::Table) = (rows, format) {
+    if let ([only], OutputFormat::Table) = (rows, format) {
         let points = only.curve.iter().map(|(t, share)| vec![ms(*t), percent(*share)]);
         println!();
-        output::rows(format, &["sent ms after the ack", "fresh %"], &points.collect::<Vec<_>>());
+        output::rows(format, &["ms after ack", "fresh %"], &points.collect::<Vec<_>>());
     }
 }
 
-impl From<SetName> for Set {
-    fn from(name: SetName) -> Set {
+impl From<LatencySetArg> for LatencySet {
+    fn from(name: LatencySetArg) -> LatencySet {
         match name {
-            SetName::LnkdSsd => Set::LnkdSsd,
-            SetName::LnkdDisk => Set::LnkdDisk,
-            SetName::Ymmr => Set::Ymmr,
-            SetName::Wan => Set::Wan,
+            LatencySetArg::LnkdSsd => LatencySet::LnkdSsd,
+            LatencySetArg::LnkdDisk => LatencySet::LnkdDisk,
+            LatencySetArg::Ymmr => LatencySet::Ymmr,
+            LatencySetArg::Wan => LatencySet::Wan,
         }
     }
 }
 
-/// Three digits tell all that a model knows.
+/// Formats milliseconds with three significant digits, the precision of the model.
 pub fn ms(time: f64) -> String {
     match time {
         0.0 => "0".into(),

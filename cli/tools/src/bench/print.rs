@@ -1,26 +1,28 @@
 //! Prints reports: a summary for the terminal, `name<TAB>value` lines, or JSON.
 
-use atoll_bench::{Block, Latency, Report, Summary, SweepReport, Table};
+use atoll_bench::{BenchReport, Latency, ReportSummary, SummaryBlock, SummaryTable, SweepReport};
 
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 
 /// Prints the report of a run.
-pub fn report(report: &Report, format: Format) {
+pub fn report(report: &BenchReport, format: OutputFormat) {
     match format {
-        Format::Json => output::json(report),
-        Format::Table => summary(&Summary::of_run(report)),
-        Format::Plain => plain(report),
+        OutputFormat::Json => output::json(report),
+        OutputFormat::Table => summary(&ReportSummary::from_run(report)),
+        OutputFormat::Plain => plain(report),
     }
 }
 
 /// Prints the report of a sweep. The plain format has only the rows of its tables.
-pub fn sweep(report: &SweepReport, format: Format) {
+pub fn sweep(report: &SweepReport, format: OutputFormat) {
     match format {
-        Format::Json => output::json(report),
-        Format::Table => summary(&Summary::of_sweep(report)),
-        Format::Plain => {
-            for block in Summary::of_sweep(report).sections.iter().flat_map(|(_, blocks)| blocks) {
-                if let Block::Table(table) = block {
+        OutputFormat::Json => output::json(report),
+        OutputFormat::Table => summary(&ReportSummary::from_sweep(report)),
+        OutputFormat::Plain => {
+            for block in
+                ReportSummary::from_sweep(report).sections.iter().flat_map(|(_, blocks)| blocks)
+            {
+                if let SummaryBlock::SummaryTable(table) = block {
                     output::rows(format, &[], &table.rows);
                 }
             }
@@ -28,7 +30,7 @@ pub fn sweep(report: &SweepReport, format: Format) {
     }
 }
 
-fn summary(summary: &Summary) {
+fn summary(summary: &ReportSummary) {
     println!("{}", summary.settings.join("\n"));
     for warning in &summary.warnings {
         println!("\x1b[1;33mnote\x1b[0m: {warning}");
@@ -37,20 +39,20 @@ fn summary(summary: &Summary) {
         println!();
         for block in blocks {
             match block {
-                Block::Text(text) => println!("{text}"),
-                Block::TextChart(lines) => println!("{}", lines.join("\n")),
-                Block::Table(Table { headings, rows }) => {
+                SummaryBlock::Text(text) => println!("{text}"),
+                SummaryBlock::TextChart(lines) => println!("{}", lines.join("\n")),
+                SummaryBlock::SummaryTable(SummaryTable { headings, rows }) => {
                     let headings: Vec<&str> = headings.iter().map(String::as_str).collect();
-                    output::rows(Format::Table, &headings, rows);
+                    output::rows(OutputFormat::Table, &headings, rows);
                 }
-                Block::Details(_) => {}
+                SummaryBlock::Details(_) => {}
             }
         }
     }
 }
 
-/// The report as `name<TAB>value` lines; what was not measured is `n/a`.
-fn plain(report: &Report) {
+/// Prints the report as `name<TAB>value` lines, with `n/a` for values that were not measured.
+fn plain(report: &BenchReport) {
     let number = |value: Option<f64>| value.map_or("n/a".to_owned(), |value| value.to_string());
     let mut rows = Vec::new();
     let mut row = |name: &str, value: &dyn ToString| {
@@ -60,7 +62,7 @@ fn plain(report: &Report) {
     row("seconds", &report.seconds);
     row("ops_per_s", &report.ops_per_s);
     for (name, operations) in [("reads", &report.reads), ("writes", &report.writes)] {
-        let latency = |of: fn(Latency) -> f64| number(operations.latency_ms.map(of));
+        let latency = |select: fn(Latency) -> f64| number(operations.latency_ms.map(select));
         row(&format!("{name}.count"), &operations.count);
         row(&format!("{name}.per_s"), &operations.per_s);
         row(&format!("{name}.failed"), &operations.failed);
@@ -89,7 +91,7 @@ fn plain(report: &Report) {
         ("monotonic_writes", sessions.monotonic_writes),
         ("writes_follow_reads", sessions.writes_follow_reads),
     ] {
-        row(&format!("{name}.at_stake"), &found.at_stake);
+        row(&format!("{name}.checked"), &found.checked);
         row(&format!("{name}.violated"), &found.violated);
     }
     for probed in report.probes.iter().flat_map(|probes| &probes.after) {
@@ -108,7 +110,7 @@ fn plain(report: &Report) {
     }
     if let Some(found) = &report.conflicts {
         row("conflicts.conditions_not_met", &found.conditions_not_met);
-        row("conflicts.writes_begun_again", &found.writes_begun_again);
+        row("conflicts.writes_retried", &found.writes_retried);
         row("conflicts.reads_prolonged", &found.reads_prolonged);
     }
     if let Some(found) = &report.transfers {
@@ -119,7 +121,7 @@ fn plain(report: &Report) {
     let stale = &report.staleness;
     row("reads.missing", &report.reads_missing);
     row("reads.siblings", &report.siblings.reads);
-    row("stale.judged", &stale.judged);
+    row("stale.checked", &stale.checked);
     row("stale.reads", &stale.stale);
     row("stale.share", &number(stale.share));
     row("stale.behind_mean", &number(stale.behind_mean));
@@ -130,5 +132,5 @@ fn plain(report: &Report) {
     row("nodes.silent", &report.nodes.silent.len());
     row("load_generator.cpu_cores", &number(report.load_generator.cpu_cores));
     row("load_generator.cpu_us_per_op", &number(report.load_generator.cpu_us_per_op));
-    output::rows(Format::Plain, &[], &rows);
+    output::rows(OutputFormat::Plain, &[], &rows);
 }

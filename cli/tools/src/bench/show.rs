@@ -1,4 +1,4 @@
-//! `atoll bench show`: a saved report, printed again or drawn.
+//! `atoll bench show`: prints a saved report or renders it as HTML.
 
 use std::{
     fs::File,
@@ -6,21 +6,21 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use atoll_bench::{ReadError, Report, Saved};
+use atoll_bench::{BenchReport, ReportReadError, SavedReport};
 use clap::Args;
 
-use super::{print, sheet::Sheet};
+use super::{print, report_file::ReportFile};
 use crate::{
-    exit::{Exit, Failed},
-    output::Format,
+    exit::{CliError, Exit},
+    output::OutputFormat,
 };
 
-/// What to show.
+/// Arguments of `bench show`.
 #[derive(Debug, Args)]
-pub struct ShowArgs {
-    /// What `atoll bench run --save FILE`, or a run or sweep with `-o json`, has written; `-` reads it from stdin
+pub struct BenchShowArgs {
+    /// A report from `atoll bench run --save`, or from a run or sweep with `-o json`; `-` for stdin
     file: PathBuf,
-    /// Draw it, too: one page with everything in it
+    /// Also write the report as a self-contained HTML page
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
@@ -28,57 +28,60 @@ pub struct ShowArgs {
 pub const HELP: &str = "\
 Examples:
   atoll bench show run.json
-  atoll bench show run.json --html run.html      a page to look at, print or pass on
-  atoll bench run -o json | atoll bench show -   as it comes
-  atoll bench show sweep.json --html sweep.html  what each setting costs and gives
+  atoll bench show run.json --html run.html      also write an HTML page
+  atoll bench run -o json | atoll bench show -   read the report from stdin
+  atoll bench show sweep.json --html sweep.html  chart the trade-offs of each setting
 
-Exit codes: 0 shown, 2 no such file, or no report of a version that this program reads.";
+Exit codes: 0 success, 2 the file is missing or is not a report of a supported version.";
 
-/// Prints and draws it.
-pub fn show(args: &ShowArgs, format: Format) -> Result<(), Failed> {
+/// Prints the report and optionally writes it as HTML.
+pub fn show(args: &BenchShowArgs, format: OutputFormat) -> Result<(), CliError> {
     let saved = saved(&args.file)?;
     match &saved {
-        Saved::Run(report) => print::report(report, format),
-        Saved::Sweep(report) => print::sweep(report, format),
+        SavedReport::Run(report) => print::report(report, format),
+        SavedReport::Sweep(report) => print::sweep(report, format),
     }
     let Some(path) = &args.html else { return Ok(()) };
     let page = match &saved {
-        Saved::Run(report) => atoll_bench::page(report),
-        Saved::Sweep(report) => atoll_bench::sweep_page(report),
+        SavedReport::Run(report) => atoll_bench::page(report),
+        SavedReport::Sweep(report) => atoll_bench::sweep_page(report),
     };
-    Sheet::any_file(path)?.write(&page)
+    ReportFile::create_or_overwrite(path)?.write(&page)
 }
 
-/// The saved report of a run; `-` is stdin.
-pub fn read(path: &Path) -> Result<Report, Failed> {
+/// Reads the saved report of a single run. `-` means stdin.
+pub fn read(path: &Path) -> Result<BenchReport, CliError> {
     match saved(path)? {
-        Saved::Run(report) => Ok(*report),
-        Saved::Sweep(_) => {
-            let told = format!("{}: it is a sweep, and this is for single runs", path.display());
-            Err(Failed::new(Exit::Refused, told).hint("atoll bench show"))
+        SavedReport::Run(report) => Ok(*report),
+        SavedReport::Sweep(_) => {
+            let message = format!(
+                "{} is a sweep report, but this command needs the report of a single run",
+                path.display()
+            );
+            Err(CliError::new(Exit::Refused, message).hint("atoll bench show"))
         }
     }
 }
 
-fn saved(path: &Path) -> Result<Saved, Failed> {
+fn saved(path: &Path) -> Result<SavedReport, CliError> {
     let saved = match path.to_str() {
-        Some("-") => Saved::read(io::stdin().lock()),
-        _ => File::open(path).map_err(ReadError::Io).and_then(Saved::read),
+        Some("-") => SavedReport::read(io::stdin().lock()),
+        _ => File::open(path).map_err(ReportReadError::Io).and_then(SavedReport::read),
     };
     saved.map_err(|error| {
-        let failed = Failed::new(Exit::Refused, format!("{}: {error}", path.display()));
+        let failed = CliError::new(Exit::Refused, format!("{}: {error}", path.display()));
         match error {
-            ReadError::OtherSchema { found } if found.starts_with("atoll.bench") => {
-                failed.hint("the version of atoll that wrote it")
+            ReportReadError::UnsupportedSchema { found } if found.starts_with("atoll.bench") => {
+                failed.hint("use the version of atoll that wrote the report")
             }
-            ReadError::OtherForm(_) => {
-                failed.hint("the version of atoll that wrote it, or a newer one")
+            ReportReadError::Malformed(_) => {
+                failed.hint("use the version of atoll that wrote the report, or a newer one")
             }
-            ReadError::OtherSchema { .. }
-            | ReadError::Io(_)
-            | ReadError::TooLong
-            | ReadError::NoJson(_)
-            | ReadError::NoSchema => failed,
+            ReportReadError::UnsupportedSchema { .. }
+            | ReportReadError::Io(_)
+            | ReportReadError::TooLong
+            | ReportReadError::InvalidJson(_)
+            | ReportReadError::NoSchema => failed,
         }
     })
 }

@@ -1,36 +1,37 @@
-//! `atoll bench sweep`: which n, r and w to choose, measured.
+//! `atoll bench sweep`: measures combinations of N, R and W.
 
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
-use atoll_bench::{Run, Sweep, SweepSkipped, parse::count};
+use atoll_bench::{RunSettings, SweepSettings, SweepSkipped, parse::count};
 use atoll_client::QuorumRequest;
 use clap::Args;
 
-use super::{failed, interrupt, print, sheet::Sheet, workload::WorkloadArgs};
+use super::{interrupt, print, report_file::ReportFile, to_cli_error, workload::WorkloadArgs};
 use crate::{
-    exit::{Exit, Failed},
-    output::Format,
+    exit::{CliError, Exit},
+    output::OutputFormat,
 };
 
-/// What to sweep over.
+/// Arguments of `bench sweep`.
 #[derive(Debug, Args)]
 pub struct SweepArgs {
-    /// Owners taking part: 3, or 2,3, or 1..3 [default: all copies]
+    /// Replica counts to test, e.g. 3 or 2,3 or 1..3 [default: the replication factor]
     #[arg(short, value_name = "N")]
-    n: Option<Counts>,
-    /// Answers a read needs [default: 1 to n]
+    n: Option<CountList>,
+    /// Read quorums to test [default: 1 to N]
     #[arg(short, value_name = "R")]
-    r: Option<Counts>,
-    /// Acknowledgements a write needs [default: 1 to n]
+    r: Option<CountList>,
+    /// Write quorums to test [default: 1 to N]
     #[arg(short, value_name = "W")]
-    w: Option<Counts>,
-    /// Only owners count, in all settings; without it fallbacks may stand in, and no setting is strict
+    w: Option<CountList>,
+    /// Use strict quorums (owners only) in all settings [default: sloppy quorums, with fallbacks]
     #[arg(long)]
     strict: bool,
-    /// Operations per second to try: 1k,2k,4k [default: 25 % to 120 % of what a closed loop reaches]
+    /// Operations per second to test, e.g. 1k,2k,4k [default: 25 % to 120 % of the closed-loop
+    /// throughput]
     #[arg(long, value_name = "RATES", value_delimiter = ',', value_parser = count)]
     rates: Vec<u32>,
-    /// How long to measure each rate
+    /// Measurement duration for each rate
     #[arg(long = "for", value_name = "TIME", default_value = "3s", value_parser = humantime::parse_duration)]
     length: Duration,
     /// Continue past the knee and report goodput, rejections, CPU and memory for each rate
@@ -38,41 +39,45 @@ pub struct SweepArgs {
     overload: bool,
     #[command(flatten)]
     workload: WorkloadArgs,
-    /// Draw it: one page with what each setting costs and gives
+    /// Write the results as a self-contained HTML page
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
 
 pub const HELP: &str = "\
 Examples:
-  atoll bench sweep                          all r and w of all copies
-  atoll bench sweep --strict -r 1,2 -w 2..3  four of them, and only owners may answer
-  atoll bench sweep --workload b --for 10s   for a load that reads
+  atoll bench sweep                          all R and W at the cluster's replication factor
+  atoll bench sweep --strict -r 1,2 -w 2..3  four settings with strict quorums
+  atoll bench sweep --workload b --for 10s   a read-heavy workload
   atoll bench sweep --overload --for 10s     up to four times the load that the cluster can serve
-  atoll bench sweep --html sweep.html        as a page, too
-  atoll bench sweep -o json > sweep.json     for programs, and for `atoll bench show`
+  atoll bench sweep --html sweep.html        also write an HTML page
+  atoll bench sweep -o json > sweep.json     for scripts and for `atoll bench show`
 
-Each setting gets the same work at rising rates. The figures of its row are those at the knee: the rate with the most
-throughput per latency. A star stands before settings that no other one beats: none is as good in every respect and
-better in one. Fresh are reads that show a write acknowledged before them; ~ means that there were too few reads to be sure.
-Combinations that cannot be, such as r above n, are skipped and named.
+Each setting runs the same workload at increasing rates. Its row shows the results at the knee: the
+rate with the best ratio of throughput to latency. A star marks Pareto-optimal settings. A read is
+fresh if it returns the writes acknowledged before it; ~ marks an estimate from too few reads.
+Invalid combinations, such as R > N, are skipped and listed.
 
---overload runs 0.5, 1, 2, 4 and again 0.5 times the closed-loop throughput, or --rates in the given order; r and w
-default to a majority. Client-side throttling is off at the highest rate. After each rate, up to 1000 keys are read back
-from all owners, and a lost write fails the sweep. Do not use it on a cluster that serves other clients.
+--overload runs 0.5, 1, 2, 4 and again 0.5 times the closed-loop throughput, or --rates in the given
+order; R and W default to a majority. Client-side throttling is off at the highest rate. After each
+rate, up to 1000 keys are read back from all owners, and a lost write fails the sweep. Do not use it
+on a cluster that serves other clients.
 
-Exit codes: 0 measured, 1 nothing could be measured, 2 refused, 4 cannot connect, 5 some settings failed, 130 interrupted
-(after the last two, what was measured until then is printed).";
+Exit codes: 0 success, 1 no setting could be measured, 2 invalid arguments, 4 cannot connect, 5 some
+settings failed, 130 interrupted. With the last two, the results collected so far are printed.";
 
-/// Whole numbers: `2`, `1,3` or `1..3`, which includes the 3.
+/// A list of integers: `2`, `1,3` or the inclusive range `1..3`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Counts(Vec<u8>);
+struct CountList(Vec<u8>);
 
-impl FromStr for Counts {
+impl FromStr for CountList {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Counts, String> {
-        let number = |text: &str| text.parse::<u8>().map_err(|_| "such as 2, or 1,3, or 1..3");
+    fn from_str(text: &str) -> Result<CountList, String> {
+        let number = |text: &str| {
+            text.parse::<u8>()
+                .map_err(|_| "expected a number, a list or a range, e.g. 2 or 1,3 or 1..3")
+        };
         let mut all = Vec::new();
         for part in text.split(',') {
             match part.split_once("..") {
@@ -81,41 +86,49 @@ impl FromStr for Counts {
             }
         }
         if all.is_empty() {
-            Err("the first number is above the last".into())
+            Err("the start of the range is greater than its end".into())
         } else {
-            Ok(Counts(all))
+            Ok(CountList(all))
         }
     }
 }
 
 /// Measures all settings and prints them.
-pub async fn sweep(args: SweepArgs, cluster: Option<&str>, format: Format) -> Result<(), Failed> {
+pub async fn sweep(
+    args: SweepArgs,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> Result<(), CliError> {
     let html = args.html.clone();
     let sweep = args.sweep()?;
     let profile = crate::request::profile(cluster)?;
-    let page = html.as_deref().map(Sheet::any_file).transpose()?;
-    let say = |what| eprintln!("\x1b[2m{what}\x1b[0m");
-    let report = atoll_bench::sweep(&sweep, &profile, interrupt(), say).await.map_err(failed)?;
+    let page = html.as_deref().map(ReportFile::create_or_overwrite).transpose()?;
+    let print_progress = |message| eprintln!("\x1b[2m{message}\x1b[0m");
+    let report = atoll_bench::sweep(&sweep, &profile, interrupt(), print_progress)
+        .await
+        .map_err(to_cli_error)?;
     print::sweep(&report, format);
-    if let Some(sheet) = page {
-        sheet.write(&atoll_bench::sweep_page(&report))?;
+    if let Some(file) = page {
+        file.write(&atoll_bench::sweep_page(&report))?;
     }
     let failed: Vec<_> = report.skipped.iter().filter(|it| it.failed).collect();
     match (report.interrupted, report.rows.is_empty(), failed.first()) {
-        (true, _, _) => Err(Failed::silent(Exit::Interrupted)),
-        (false, true, _) => Err(Failed::new(Exit::Other, "no setting could be measured")),
-        (false, false, Some(SweepSkipped { n, r, w, why, .. })) => {
-            let what =
-                format!("{} settings failed, the first n={n} r={r} w={w}: {why}", failed.len());
-            Err(Failed::new(Exit::Degraded, what).hint("atoll status"))
+        (true, _, _) => Err(CliError::silent(Exit::Interrupted)),
+        (false, true, _) => Err(CliError::new(Exit::Other, "no setting could be measured")),
+        (false, false, Some(SweepSkipped { n, r, w, reason, .. })) => {
+            let message = format!(
+                "{} settings failed; the first was n={n} r={r} w={w}: {reason}",
+                failed.len()
+            );
+            Err(CliError::new(Exit::Degraded, message).hint("atoll status"))
         }
         (false, false, None) => Ok(()),
     }
 }
 
 impl SweepArgs {
-    fn sweep(self) -> Result<Sweep, Failed> {
-        let base = Run {
+    fn sweep(self) -> Result<SweepSettings, CliError> {
+        let base = RunSettings {
             length: self.length,
             warmup: WARMUP,
             keys: 1000,
@@ -123,24 +136,26 @@ impl SweepArgs {
                 sloppy: self.strict.then_some(false),
                 ..QuorumRequest::default()
             },
-            ..Run::default()
+            ..RunSettings::default()
         };
         let work = self.workload.apply(base)?;
         if matches!(work.requests, atoll_bench::Requests::Transfers { .. }) {
-            let what = "cannot sweep transfers: they use a strong bucket, which has no R and W";
-            return Err(Failed::refused(what).hint("atoll bench run --workload transfers --rate N"));
+            let message = "cannot sweep transfers: they use a strong bucket, which has no R and W";
+            return Err(
+                CliError::refused(message).hint("atoll bench run --workload transfers --rate N")
+            );
         }
-        let counts = |counts: Option<Counts>| counts.map_or_else(Vec::new, |Counts(all)| all);
+        let counts = |counts: Option<CountList>| counts.map_or_else(Vec::new, |CountList(all)| all);
         let (n, r, w) = (counts(self.n), counts(self.r), counts(self.w));
         let mut rates = self.rates;
         if !self.overload {
             rates.sort_unstable();
         }
-        Ok(Sweep { work, n, r, w, rates, overload: self.overload })
+        Ok(SweepSettings { work, n, r, w, rates, overload: self.overload })
     }
 }
 
-/// Connections are opened anew for each rate; the keys are warm from the one before.
+/// Each rate opens new connections, but the keys are still cached from the previous rate.
 const WARMUP: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
@@ -152,10 +167,10 @@ mod tests {
         for (text, expected) in
             [("2", &[2][..]), ("1,3", &[1, 3]), ("1..3", &[1, 2, 3]), ("1,3..4", &[1, 3, 4])]
         {
-            assert_eq!(text.parse(), Ok(Counts(expected.into())), "{text}");
+            assert_eq!(text.parse(), Ok(CountList(expected.into())), "{text}");
         }
         for wrong in ["", "a", "1,", "1..", "3..1", "-1", "256"] {
-            assert!(wrong.parse::<Counts>().is_err(), "{wrong}");
+            assert!(wrong.parse::<CountList>().is_err(), "{wrong}");
         }
     }
 }

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use atoll_bench::{
-    Distribution, Requests, Run, Workload,
+    Distribution, Requests, RunSettings, Workload,
     parse::{Mix, Sizes, count, distribution, sizes},
 };
 use clap::Args;
 
-use crate::exit::Failed;
+use crate::exit::CliError;
 
 /// The requests to send, and the keys and values to use.
 #[derive(Debug, Args)]
@@ -39,7 +39,7 @@ pub struct WorkloadArgs {
     value_bytes: Option<Sizes>,
     /// Key distribution: uniform, zipf, scrambled, latest, hotspot or hotspot:80/20 [default:
     /// uniform]
-    #[arg(long, value_name = "HOW", value_parser = distribution)]
+    #[arg(long, value_name = "DISTRIBUTION", value_parser = distribution)]
     dist: Option<Distribution>,
     /// Timeout of each request
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
@@ -54,15 +54,15 @@ pub struct WorkloadArgs {
 
 impl WorkloadArgs {
     /// Applies the named workload to `base`, and then the other options.
-    pub fn apply(self, base: Run) -> Result<Run, Failed> {
+    pub fn apply(self, base: RunSettings) -> Result<RunSettings, CliError> {
         let WorkloadArgs { bucket, timeout, seed, connections, .. } = self;
-        let mut run = Run { bucket, timeout, seed, connections, ..base };
+        let mut run = RunSettings { bucket, timeout, seed, connections, ..base };
         if let Some(workload) = self.workload {
-            workload.set(&mut run);
+            workload.apply(&mut run);
         }
         if let Some(count) = self.accounts_per_transfer {
             let Requests::Transfers { accounts } = &mut run.requests else {
-                return Err(Failed::refused(
+                return Err(CliError::refused(
                     "--accounts-per-transfer requires --workload transfers",
                 ));
             };

@@ -5,30 +5,37 @@
 use atoll_client::NodeId;
 use atoll_node::testing::damage::{self, DamageError};
 
-use super::which::Chosen;
+use super::selection::SelectedNodes;
 use crate::{
-    exit::{Exit, Failed, Result},
-    name::Name,
-    output::{self, Format, cells, object},
+    exit::{CliError, CliResult, Exit},
+    name::ByteName,
+    output::{self, OutputFormat, cells, object},
 };
 
 /// Flips one byte in `count` records of each node. Prints them if a format is given.
-pub fn corrupt(chosen: &Chosen, count: usize, seed: u64, format: Option<Format>) -> Result<()> {
+pub fn corrupt(
+    selection: &SelectedNodes,
+    count: usize,
+    seed: u64,
+    format: Option<OutputFormat>,
+) -> CliResult<()> {
     let mut records = Vec::new();
-    for node in &chosen.nodes {
-        match damage::records(&node.data(), count, seed) {
+    for node in &selection.nodes {
+        match damage::corrupt_records(&node.data(), count, seed) {
             Ok(damaged) => records.extend(damaged.into_iter().map(|record| (node.id, record))),
-            Err(error) => return Err(failed(&error, node.id, records.iter().map(|(id, _)| *id))),
+            Err(error) => {
+                return Err(damage_error(&error, node.id, records.iter().map(|(id, _)| *id)));
+            }
         }
     }
     let Some(format) = format else { return Ok(()) };
-    let next = next(chosen);
+    let next = next_command(selection);
     let documents = records.iter().map(|(node, record)| {
         object! {
             node: node.to_string(),
             partition: record.partition.0,
             bucket: record.bucket.to_string(),
-            key: Name::from(&record.key),
+            key: ByteName::from(&record.key),
             key_base64: data_encoding::BASE64.encode(&record.key),
             byte: record.byte_index,
             bytes: record.bytes,
@@ -36,34 +43,40 @@ pub fn corrupt(chosen: &Chosen, count: usize, seed: u64, format: Option<Format>)
     });
     let document = object! {
         schema: "atoll.testnet-corrupt/v1",
-        name: chosen.testnet.name(),
-        nodes: chosen.list(),
+        name: selection.testnet.name(),
+        nodes: selection.list(),
         seed,
         records: documents.collect::<Vec<_>>(),
         next: &next,
     };
     let rows = records.iter().map(|(node, record)| {
         let byte = format!("{} of {}", record.byte_index, record.bytes);
-        cells![node, record.partition.0, record.bucket, byte, Name::from(&record.key)]
+        cells![node, record.partition.0, record.bucket, byte, ByteName::from(&record.key)]
     });
     output::table(format, &document, &["NODE", "PARTITION", "BUCKET", "BYTE", "KEY"], rows, "");
-    if format != Format::Json {
+    if format != OutputFormat::Json {
         eprintln!("next: {next}");
     }
     Ok(())
 }
 
 /// Cuts `bytes` off the journal of each node. Prints the new sizes if a format is given.
-pub fn truncate(chosen: &Chosen, bytes: u64, format: Option<Format>) -> Result<()> {
+pub fn truncate(
+    selection: &SelectedNodes,
+    bytes: u64,
+    format: Option<OutputFormat>,
+) -> CliResult<()> {
     let mut journals = Vec::new();
-    for node in &chosen.nodes {
-        match damage::cut_journal(&node.data(), bytes) {
+    for node in &selection.nodes {
+        match damage::truncate_wal(&node.data(), bytes) {
             Ok(cut) => journals.push((node.id, cut)),
-            Err(error) => return Err(failed(&error, node.id, journals.iter().map(|(id, _)| *id))),
+            Err(error) => {
+                return Err(damage_error(&error, node.id, journals.iter().map(|(id, _)| *id)));
+            }
         }
     }
     let Some(format) = format else { return Ok(()) };
-    let next = next(chosen);
+    let next = next_command(selection);
     let documents = journals.iter().map(|(node, cut)| {
         object! {
             node: node.to_string(),
@@ -74,9 +87,9 @@ pub fn truncate(chosen: &Chosen, bytes: u64, format: Option<Format>) -> Result<(
     });
     let document = object! {
         schema: "atoll.testnet-truncate-journal/v1",
-        name: chosen.testnet.name(),
-        nodes: chosen.list(),
-        ?seed: chosen.seed,
+        name: selection.testnet.name(),
+        nodes: selection.list(),
+        ?seed: selection.seed,
         journals: documents.collect::<Vec<_>>(),
         next: &next,
     };
@@ -84,40 +97,43 @@ pub fn truncate(chosen: &Chosen, bytes: u64, format: Option<Format>) -> Result<(
         .iter()
         .map(|(node, cut)| cells![node, cut.bytes_before, cut.bytes_after, cut.path.display()]);
     output::table(format, &document, &["NODE", "BYTES", "LEFT", "JOURNAL"], rows, "");
-    if format != Format::Json {
+    if format != OutputFormat::Json {
         eprintln!("next: {next}");
     }
     Ok(())
 }
 
-fn next(chosen: &Chosen) -> String {
-    format!("atoll testnet start {} --name {}", chosen.names(), chosen.testnet.name())
+fn next_command(selection: &SelectedNodes) -> String {
+    format!("atoll testnet start {} --name {}", selection.names(), selection.testnet.name())
 }
 
-/// What could not be damaged, and what was before it.
-fn failed(error: &DamageError, node: NodeId, damaged: impl Iterator<Item = NodeId>) -> Failed {
+/// Converts a failure to damage `node` into an error that lists the nodes already damaged.
+fn damage_error(
+    error: &DamageError,
+    node: NodeId,
+    damaged: impl Iterator<Item = NodeId>,
+) -> CliError {
     let mut damaged: Vec<String> = damaged.map(|node| node.to_string()).collect();
     damaged.dedup();
-    let mut what = format!("{node}: {error}");
+    let mut message = format!("{node}: {error}");
     if !damaged.is_empty() {
-        what.push_str(&format!("\n  damaged before that: {}", damaged.join(" ")));
+        message.push_str(&format!("\n  already damaged: {}", damaged.join(" ")));
     }
     match error {
         DamageError::TooFew { records: 0, .. } | DamageError::NoStore { .. } => {
-            Failed::refused(what).hint("start it and put something first")
+            CliError::refused(message).hint("start the node and write some data first")
         }
         DamageError::TooFew { records, .. } => {
-            Failed::refused(what).hint(format!("corrupt at most {records} records"))
+            CliError::refused(message).hint(format!("corrupt at most {records} records"))
         }
-        DamageError::EmptyJournal { .. } => {
-            Failed::refused(what).hint(format!("start {node} and put something first"))
+        DamageError::EmptyWal { .. } => {
+            CliError::refused(message).hint(format!("start {node} and write some data first"))
         }
-        DamageError::InUse { .. } => {
-            Failed::refused(what).hint("end the process that was started there by hand, then again")
-        }
-        DamageError::Format(_) => Failed::refused(what),
-        DamageError::Store(_) => Failed::new(Exit::Other, what)
-            .hint(format!("it is damaged already: start {node} and read what it says")),
-        DamageError::Io { .. } => Failed::new(Exit::Other, what),
+        DamageError::InUse { .. } => CliError::refused(message)
+            .hint("stop the manually started process that uses this directory, then retry"),
+        DamageError::Format(_) => CliError::refused(message),
+        DamageError::Store(_) => CliError::new(Exit::Other, message)
+            .hint(format!("the data is already corrupt; start {node} and check its log")),
+        DamageError::Io { .. } => CliError::new(Exit::Other, message),
     }
 }

@@ -1,53 +1,56 @@
-//! `atoll testnet env`: where a testnet is, as variables of a shell or as a document.
+//! `atoll testnet env`: prints the paths and addresses of a testnet as shell variables or JSON.
 //!
-//! Ports and folders of a testnet never move, so what a script has read once stays true. Who runs does not: that is what
-//! `ATOLL_NODES_RUNNING` was at this moment.
+//! Ports and directories never change, so scripts may cache them. `ATOLL_NODES_RUNNING` is only a
+//! snapshot.
 
 use std::path::Path;
 
-use atoll_testnet::{Condition, Door, Home, Node, Testnet};
+use atoll_testnet::{ProcessCondition, StateDir, Testnet, TestnetGateway, TestnetNode};
 use clap::Args;
 
-use super::Named;
+use super::TestnetNameArg;
 use crate::{
-    exit::Result,
-    output::{self, Format, object},
+    exit::CliResult,
+    output::{self, OutputFormat, object},
 };
 
-/// Which testnet.
+/// Arguments of `testnet env`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  eval \"$(atoll testnet env)\"                this shell speaks to this testnet, whatever is started later
+  eval \"$(atoll testnet env)\"                pin this shell to the current testnet
   for node in $ATOLL_NODES; do atoll testnet restart \"$node\"; done
   curl -K \"$ATOLL_CURL\" $ATOLL_HTTP/v1/buckets/default/keys/a
   atoll testnet env -o json | jq -r '.nodes[].address'
 
-ATOLL_CLUSTER, ATOLL_HOME and ATOLL_TESTNET are read by atoll itself. unset ATOLL_CLUSTER ATOLL_TESTNET ends it.")]
+atoll itself reads ATOLL_CLUSTER, ATOLL_HOME and ATOLL_TESTNET. To unpin the shell, run
+`unset ATOLL_CLUSTER ATOLL_TESTNET`.")]
 pub struct EnvArgs {
     #[command(flatten)]
-    testnet: Named,
+    testnet: TestnetNameArg,
 }
 
 /// Runs the command.
-pub fn run(home: &Home, args: &EnvArgs, format: Format) -> Result<()> {
-    let testnet = args.testnet.open(home)?;
+pub fn run(state_dir: &StateDir, args: &EnvArgs, format: OutputFormat) -> CliResult<()> {
+    let testnet = args.testnet.open(state_dir)?;
     let mut nodes = Vec::new();
     for node in testnet.nodes() {
         let pid = match node.condition()? {
-            Condition::Running(process) | Condition::Paused(process) => Some(process.pid),
-            Condition::Stopped | Condition::Dead => None,
+            ProcessCondition::Running(process) | ProcessCondition::Paused(process) => {
+                Some(process.pid)
+            }
+            ProcessCondition::Stopped | ProcessCondition::Dead => None,
         };
         nodes.push((node, pid));
     }
-    if format == Format::Json {
-        let door = Door::of(&testnet);
+    if format == OutputFormat::Json {
+        let gateway = TestnetGateway::for_testnet(&testnet);
         let documents = nodes.iter().map(|(node, pid)| {
             object! {
                 node: node.id.to_string(),
                 address: node.address.to_string(),
                 zone: &node.zone,
-                directory: node.folder(),
+                directory: node.dir(),
                 log: node.log(),
                 ?pid: *pid,
             }
@@ -55,36 +58,36 @@ pub fn run(home: &Home, args: &EnvArgs, format: Format) -> Result<()> {
         output::json(&object! {
             schema: "atoll.testnet-env/v1",
             name: testnet.name(),
-            home: home.folder(),
-            directory: testnet.folder(),
+            state_dir: state_dir.path(),
+            directory: testnet.dir(),
             profile: testnet.profile(),
-            http: door.url(),
-            curl: door.curl(),
+            http: gateway.url(),
+            curl: gateway.curl(),
             nodes: documents.collect::<Vec<_>>(),
         });
     } else {
-        for (name, value) in variables(home, &testnet, &nodes) {
-            println!("export {name}={}", quoted(&value));
+        for (name, value) in variables(state_dir, &testnet, &nodes) {
+            println!("export {name}={}", shell_quote(&value));
         }
     }
     Ok(())
 }
 
 fn variables(
-    home: &Home,
+    state_dir: &StateDir,
     testnet: &Testnet,
-    nodes: &[(Node, Option<u32>)],
+    nodes: &[(TestnetNode, Option<u32>)],
 ) -> Vec<(String, String)> {
-    let door = Door::of(testnet);
+    let gateway = TestnetGateway::for_testnet(testnet);
     let path = |path: &Path| path.display().to_string();
     let running = nodes.iter().filter(|(_, pid)| pid.is_some());
     let mut variables = vec![
-        ("ATOLL_HOME".to_owned(), path(home.folder())),
+        ("ATOLL_HOME".to_owned(), path(state_dir.path())),
         ("ATOLL_TESTNET".to_owned(), testnet.name().to_owned()),
         ("ATOLL_CLUSTER".to_owned(), path(&testnet.profile())),
-        ("ATOLL_TESTNET_DIR".to_owned(), path(testnet.folder())),
-        ("ATOLL_HTTP".to_owned(), door.url()),
-        ("ATOLL_CURL".to_owned(), path(&door.curl())),
+        ("ATOLL_TESTNET_DIR".to_owned(), path(testnet.dir())),
+        ("ATOLL_HTTP".to_owned(), gateway.url()),
+        ("ATOLL_CURL".to_owned(), path(&gateway.curl())),
         ("ATOLL_NODES".to_owned(), list(nodes.iter().map(|(node, _)| node.id))),
         ("ATOLL_NODES_RUNNING".to_owned(), list(running.map(|(node, _)| node.id))),
         ("ATOLL_ADDRESSES".to_owned(), list(nodes.iter().map(|(node, _)| node.address))),
@@ -92,17 +95,17 @@ fn variables(
     for (node, _) in nodes {
         let name = node.id.to_string().to_uppercase();
         variables.push((format!("ATOLL_{name}_ADDRESS"), node.address.to_string()));
-        variables.push((format!("ATOLL_{name}_DIR"), path(node.folder())));
+        variables.push((format!("ATOLL_{name}_DIR"), path(node.dir())));
     }
     variables
 }
 
-fn list(words: impl Iterator<Item = impl ToString>) -> String {
-    words.map(|word| word.to_string()).collect::<Vec<_>>().join(" ")
+fn list(items: impl Iterator<Item = impl ToString>) -> String {
+    items.map(|item| item.to_string()).collect::<Vec<_>>().join(" ")
 }
 
-/// As one word of any POSIX shell, whatever is in it.
-fn quoted(value: &str) -> String {
+/// Quotes any string as a single POSIX shell argument.
+fn shell_quote(value: &str) -> String {
     format!("'{}'", value.replace('\'', r"'\''"))
 }
 
@@ -112,11 +115,10 @@ mod tests {
 
     use super::*;
 
-    /// A real shell reads back what went in.
     #[test]
-    fn a_shell_reads_what_was_meant() {
+    fn quoted_values_round_trip_through_sh() {
         for value in ["plain", "", "two words", "it's", "$(rm) `x` \"y\" \\", "a\nb", "'"] {
-            let script = format!("value={}; printf %s \"$value\"", quoted(value));
+            let script = format!("value={}; printf %s \"$value\"", shell_quote(value));
             let output = Command::new("sh").args(["-c", &script]).output().expect("a shell");
             assert_eq!(String::from_utf8_lossy(&output.stdout), value, "{script}");
         }

@@ -6,16 +6,16 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use atoll_testnet::{
-    Home, Testnet, certificates,
-    faults::{self, GRAMMAR, Standing},
+    StateDir, Testnet, certificates,
+    faults::{self, GRAMMAR, NodeFaultList},
 };
 use atoll_wire::FaultList;
 use clap::{Args, Subcommand};
 
-use super::{Named, lock, messages::line};
+use super::{TestnetNameArg, lock, messages::print_event};
 use crate::{
-    exit::{Failed, Result},
-    output::Format,
+    exit::{CliError, CliResult},
+    output::OutputFormat,
 };
 
 mod injection;
@@ -32,10 +32,10 @@ pub enum FaultCommand {
         #[command(flatten)]
         fault: FaultSpec,
         #[command(flatten)]
-        testnet: Named,
+        testnet: TestnetNameArg,
     },
     /// List the active network, disk, clock and certificate faults
-    Ls(Named),
+    Ls(TestnetNameArg),
 }
 
 const ADD_HELP: &str = "\
@@ -63,24 +63,28 @@ pub struct HealArgs {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    testnet: Named,
+    testnet: TestnetNameArg,
 }
 
 /// Runs the command.
-pub async fn run(home: &Home, command: FaultCommand, format: Format) -> Result<()> {
+pub async fn run(
+    state_dir: &StateDir,
+    command: FaultCommand,
+    format: OutputFormat,
+) -> CliResult<()> {
     match command {
         FaultCommand::Add { fault, testnet } => {
-            let injection = fault.resolve(testnet.open(home)?).await?;
+            let injection = fault.resolve(testnet.open(state_dir)?).await?;
             let effect = injection.fault.effect;
             if injection.schedule.is_some() && !effect.is_listed() {
                 let message = format!("`{}` cannot end automatically", effect.name());
-                return Err(Failed::refused(message)
+                return Err(CliError::refused(message)
                     .hint("omit `for`; then atoll testnet start, resume, or heal --all"));
             }
             injection.begin(Some(format)).await
         }
         FaultCommand::Ls(testnet) => {
-            let testnet = testnet.open(home)?;
+            let testnet = testnet.open(state_dir)?;
             let lists = faults::read(&testnet, &testnet.nodes()).await?;
             table::ls(&testnet, &lists, &certificates::expired(&testnet)?, now_ms(), format);
             Ok(())
@@ -89,8 +93,8 @@ pub async fn run(home: &Home, command: FaultCommand, format: Format) -> Result<(
 }
 
 /// Removes the network faults, or all faults.
-pub async fn heal(home: &Home, args: &HealArgs, format: Format) -> Result<()> {
-    let testnet = args.testnet.open(home)?;
+pub async fn heal(state_dir: &StateDir, args: &HealArgs, format: OutputFormat) -> CliResult<()> {
+    let testnet = args.testnet.open(state_dir)?;
     let _lock = lock(&testnet).await?;
     let healed = match args.all {
         true => heal_all(&testnet).await?,
@@ -99,15 +103,15 @@ pub async fn heal(home: &Home, args: &HealArgs, format: Format) -> Result<()> {
             faults::change(&testnet, &testnet.nodes(), links).await?
         }
     };
-    table::healed(&testnet, &healed, args.all, format);
+    table::print_healed(&testnet, &healed, args.all, format);
     Ok(())
 }
 
 /// Renews expired certificates and clears all fault lists. The testnet's lock must be held.
-pub async fn heal_all(testnet: &Testnet) -> Result<Vec<Standing>> {
+pub async fn heal_all(testnet: &Testnet) -> CliResult<Vec<NodeFaultList>> {
     let expired = certificates::expired(testnet)?;
     if !expired.is_empty() {
-        certificates::renew(testnet, &testnet.select(&expired)?, &mut line).await?;
+        certificates::renew(testnet, &testnet.select(&expired)?, &mut print_event).await?;
     }
     let all = |_, list: &mut FaultList| *list = FaultList::default();
     Ok(faults::change(testnet, &testnet.nodes(), all).await?)

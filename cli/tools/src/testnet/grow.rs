@@ -1,80 +1,90 @@
-//! `atoll testnet add` and `atoll testnet decommission`: the testnet grows and shrinks while it serves.
+//! `atoll testnet add` and `atoll testnet decommission`: change the size of a running testnet.
 //!
-//! Each is one command for what takes three in a cluster: let a node in, start it, have it join; have it leave, wait, stop
-//! it. Nobody is asked: it is a testnet. The plan is shown all the same.
+//! Each combines three steps of a production cluster: register, start and join; or leave, wait and
+//! stop. The plan is printed but needs no confirmation.
 
 use std::sync::Arc;
 
 use atoll_client::{Client, NodeId, Profile};
-use atoll_ring::{MemberState, Plan, Wish};
+use atoll_ring::{MemberState, RebalancePlan, TopologyChange};
 use atoll_testnet::failure::{failed_credentials, failed_start};
-use atoll_testnet::{AddError, Condition, Home, Launcher, Testnet, grow};
+use atoll_testnet::{AddError, Launcher, ProcessCondition, StateDir, Testnet, grow};
 use atolld::FaultArgs;
 use clap::Args;
 
-use super::{Named, launcher, messages::line, up::Interrupt};
+use super::{TestnetNameArg, launcher, messages::print_event, up::Interrupt};
 use crate::{
-    change::{self, ANSWER_LIMIT, Commit, Stale, change_request},
-    exit::{Exit, Failed, Result},
-    output::{self, Format, object},
+    change::{self, CommitOptions, NODE_TIMEOUT, StalePlanPolicy, change_request},
+    exit::{CliError, CliResult, Exit},
+    output::{self, OutputFormat, object},
     request::connect_as,
 };
 
-/// Where the new node stands.
+/// Arguments of `testnet add`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  atoll testnet add                   one more node, in the zone with the fewest
+  atoll testnet add                   add a node to the zone with the fewest nodes
   atoll testnet add --zone z4
   atoll bench run & atoll testnet add && atoll testnet add
 
-It gets the next number, which nobody ever had, and a port that is written down and never moves. It is started, shows
-what moves to it, and stays until everything has moved; Ctrl-C then ends only the looking. If it is cut short before
-the node runs, the same command goes on with that node.")]
+The node gets the next unused ID and a permanent port. The command starts it, prints the rebalancing
+plan and waits until all data has moved. Ctrl-C stops the waiting but not the rebalancing. If the
+command is interrupted before the node starts, run it again to continue with the same node.")]
 pub struct AddArgs {
-    /// Its zone [default: the one with the fewest nodes]
+    /// Zone of the new node [default: the zone with the fewest nodes]
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
 
     #[command(flatten)]
-    testnet: Named,
+    testnet: TestnetNameArg,
 
     #[command(flatten)]
     faults: FaultArgs,
 }
 
-/// Who goes.
+/// Arguments of `testnet decommission`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
   atoll testnet decommission n2
 
-The node gives away all it owns while it goes on serving; then it is ended. Its files stay, and its number is never
-used again. A node that is dead cannot give anything away: atoll cluster leave --dead n2, then decommission.")]
+The node hands off its partitions while it continues to serve requests, and is then stopped. Its
+files are kept, and its ID is never reused. For a dead node, run `atoll cluster leave --dead n2`
+first.")]
 pub struct DecommissionArgs {
-    /// Which, such as n2 or 2
+    /// The node to remove, e.g. n2 or 2
     #[arg(value_name = "NODE")]
     node: NodeId,
 
     #[command(flatten)]
-    testnet: Named,
+    testnet: TestnetNameArg,
 }
 
 /// Adds a node.
-pub async fn add(home: &Home, args: AddArgs, format: Format) -> Result<()> {
-    args.faults.faults()?; // refused here rather than by the node
+pub async fn add(state_dir: &StateDir, args: AddArgs, format: OutputFormat) -> CliResult<()> {
+    args.faults.faults()?; // validate before starting the node
     let zone = args.zone.as_deref().map(change_request::zone).transpose()?;
-    let mut testnet = args.testnet.open(home)?;
+    let mut testnet = args.testnet.open(state_dir)?;
     let launcher = Launcher { node_arguments: args.faults.to_arguments(), ..launcher()? };
-    let (during_start, during_moves) = (Interrupt::expect()?, Interrupt::expect()?);
+    let (during_start, during_moves) = (Interrupt::install()?, Interrupt::install()?);
     let client = client(&testnet).await?;
-    check_still(&client)?;
-    let mut hear = line;
-    let added =
-        grow::add(home, &mut testnet, &launcher, &client, zone, during_start.comes(), &mut hear);
-    let node = added.await.map_err(failed_add)?;
-    client.refresh(ANSWER_LIMIT).await;
-    let done = moved(&client, Wish::Join { node: node.id }, format, during_moves).await;
+    check_no_moves(&client)?;
+    let mut on_event = print_event;
+    let added = grow::add(
+        state_dir,
+        &mut testnet,
+        &launcher,
+        &client,
+        zone,
+        during_start.wait(),
+        &mut on_event,
+    );
+    let node = added.await.map_err(add_error)?;
+    client.refresh(NODE_TIMEOUT).await;
+    let done =
+        commit_and_wait(&client, TopologyChange::Join { node: node.id }, format, during_moves)
+            .await;
     let epoch = client.view().epoch().0;
     client.close().await;
     done?;
@@ -88,134 +98,151 @@ pub async fn add(home: &Home, args: AddArgs, format: Format) -> Result<()> {
         epoch,
     };
     let count = testnet.nodes().len();
-    let said = format!("\x1b[1m{id} is one of {count} nodes\x1b[0m at {address}");
-    output::answer(format, &document, format!("{id}\t{address}"), said);
+    let summary = format!("\x1b[1m{id} joined\x1b[0m at {address}; the testnet has {count} nodes");
+    output::print_result(format, &document, format!("{id}\t{address}"), summary);
     Ok(())
 }
 
-/// Lets a node go.
-pub async fn decommission(home: &Home, args: DecommissionArgs, format: Format) -> Result<()> {
-    let mut testnet = args.testnet.open(home)?;
+/// Decommissions a node.
+pub async fn decommission(
+    state_dir: &StateDir,
+    args: DecommissionArgs,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let mut testnet = args.testnet.open(state_dir)?;
     let node = args.node;
     let launcher = launcher()?;
-    let was_forgotten = testnet.grown().gone.contains(&node);
-    let known = match testnet.everybody().into_iter().find(|known| known.id == node) {
-        Some(known) if was_forgotten => known, // the same once more
-        Some(_) | None => testnet.select(&[node])?.remove(0),
-    };
-    let interrupt = Interrupt::expect()?;
+    let was_removed = testnet.membership_changes().gone.contains(&node);
+    let testnet_node =
+        match testnet.all_nodes().into_iter().find(|testnet_node| testnet_node.id == node) {
+            Some(testnet_node) if was_removed => testnet_node, // repeating the command is allowed
+            Some(_) | None => testnet.select(&[node])?.remove(0),
+        };
+    let interrupt = Interrupt::install()?;
     let client = client(&testnet).await?;
     let view = client.view();
     if let Some(member) = view.member(node) {
-        if !matches!(known.condition()?, Condition::Running(_)) {
-            let what = format!("{node} does not run, so it cannot give away what it owns");
-            return Err(Failed::unchanged(what).hint(format!(
+        if !matches!(testnet_node.condition()?, ProcessCondition::Running(_)) {
+            let message = format!(
+                "cannot decommission {node}: it is not running and cannot hand off its data"
+            );
+            return Err(CliError::unchanged(message).hint(format!(
                 "atoll testnet start {node}; or, if it is lost: atoll cluster leave --dead {node}"
             )));
         }
-        let leaves = Wish::Leave { node };
+        let leaves = TopologyChange::Leave { node };
         match member.state {
-            // it is on its way: only wait
+            // The node is already leaving, so only wait.
             MemberState::Leaving | MemberState::Dead => {
-                let gone = change::watch::until_still(&client, &leaves);
+                let gone = change::watch::until_complete(&client, &leaves);
                 tokio::select! { biased;
-                    () = interrupt.comes() => return Err(looked_away()),
+                    () = interrupt.wait() => return Err(interrupted_error()),
                     gone = gone => gone?,
                 }
             }
             MemberState::Joining | MemberState::Active => {
-                moved(&client, leaves, format, interrupt).await?;
+                commit_and_wait(&client, leaves, format, interrupt).await?;
             }
         }
     }
     let epoch = client.view().epoch().0;
     client.close().await;
-    grow::retire(&mut testnet, &launcher, node, &mut line).await?;
+    grow::retire(&mut testnet, &launcher, node, &mut print_event).await?;
     let document = object! {
         schema: "atoll.testnet-decommission/v1",
         node: node.to_string(),
         epoch,
-        directory: known.folder(),
+        directory: testnet_node.dir(),
     };
-    let said = format!(
-        "\x1b[1m{node} is gone\x1b[0m; {} nodes are left. Its files stay in {}",
+    let summary = format!(
+        "\x1b[1m{node} was decommissioned\x1b[0m; {} nodes remain. Its files are kept in {}",
         testnet.nodes().len(),
-        known.folder().display()
+        testnet_node.dir().display()
     );
-    output::answer(format, &document, node, said);
+    output::print_result(format, &document, node, summary);
     Ok(())
 }
 
-/// Commits a wish and stays until everything has moved. Numbers are for whoever asked for them, the story for the terminal.
-async fn moved(
+/// Commits a topology change and waits until all partitions have moved. Prints progress only in
+/// table format.
+async fn commit_and_wait(
     client: &Arc<Client>,
-    wish: Wish,
-    format: Format,
+    topology_change: TopologyChange,
+    format: OutputFormat,
     interrupt: Interrupt,
-) -> Result<()> {
+) -> CliResult<()> {
     let view = client.view();
-    let plan = Plan::of(&view, &wish).map_err(|why| change::rejected(&why))?;
-    let commit = Commit { yes: true, wait: true };
-    let made = async {
+    let plan =
+        RebalancePlan::new(&view, &topology_change).map_err(|reason| change::rejected(&reason))?;
+    let commit = CommitOptions { yes: true, wait: true };
+    let commit_future = async {
         match format {
-            Format::Table => {
-                let stale = Stale::PlanAgain;
+            OutputFormat::Table => {
+                let stale = StalePlanPolicy::Replan;
                 change::show_and_commit(client, &view, &plan, stale, commit, format).await
             }
-            // one document is printed, at the end
-            Format::Json | Format::Plain => {
-                change::commit_plan(client, &plan, Stale::PlanAgain, true).await?;
-                change::watch::until_still(client, &wish).await
+            // The caller prints a single document at the end.
+            OutputFormat::Json | OutputFormat::Plain => {
+                change::commit_plan(client, &plan, StalePlanPolicy::Replan, true).await?;
+                change::watch::until_complete(client, &topology_change).await
             }
         }
     };
     tokio::select! { biased;
-        () = interrupt.comes() => Err(looked_away()),
-        made = made => made,
+        () = interrupt.wait() => Err(interrupted_error()),
+        commit_future = commit_future => commit_future,
     }
 }
 
-fn looked_away() -> Failed {
-    Failed::new(Exit::Interrupted, "interrupted; what was committed goes on")
-        .hint("atoll ring moves --watch, or atoll ring cancel")
+fn interrupted_error() -> CliError {
+    CliError::new(
+        Exit::Interrupted,
+        "interrupted; the committed change continues in the background",
+    )
+    .hint("atoll ring moves --watch, or atoll ring cancel")
 }
 
-async fn client(testnet: &Testnet) -> Result<Arc<Client>> {
-    let profile = Profile::load(&testnet.profile()).map_err(Failed::refused)?;
+async fn client(testnet: &Testnet) -> CliResult<Arc<Client>> {
+    let profile = Profile::load(&testnet.profile()).map_err(CliError::refused)?;
     let client = Arc::new(connect_as(&profile).await?);
-    client.refresh(ANSWER_LIMIT).await;
+    client.refresh(NODE_TIMEOUT).await;
     Ok(client)
 }
 
-/// A node that is added while something moves could not join: said before it is registered.
-fn check_still(client: &Client) -> Result<()> {
-    match change::watch::left(&client.view()) {
+/// Fails if partitions are moving. A new node could not join then, so this is checked before it is
+/// registered.
+fn check_no_moves(client: &Client) -> CliResult<()> {
+    match change::watch::remaining_moves(&client.view()) {
         0 => Ok(()),
         moves => Err(change::rejected(&atoll_ring::Rejected::Busy { moves })),
     }
 }
 
-fn failed_add(error: AddError) -> Failed {
-    let what = error.to_string();
+fn add_error(error: AddError) -> CliError {
+    let message = error.to_string();
     match error {
         AddError::Open(error) => error.into(),
-        AddError::Propose(error) => change::not_proposed(&error),
+        AddError::Propose(error) => change::proposal_error(&error),
         AddError::Up(error) => error.into(),
         AddError::File(error) => error.into(),
         AddError::Credentials(error) => failed_credentials(&error),
         AddError::NoAuthority => {
-            Failed::refused(what).hint("atoll testnet down && atoll testnet up")
+            CliError::refused(message).hint("atoll testnet down && atoll testnet up")
         }
-        AddError::TooMany | AddError::NoPorts(_) => Failed::refused(what),
-        AddError::NotShown { node } => Failed::new(Exit::Timeout, what).hint(format!(
-            "atoll testnet add goes on with it; to be rid of it: atoll cluster leave {node}"
+        AddError::TooMany | AddError::NoPorts(_) => CliError::refused(message),
+        AddError::NotVisible { node } => CliError::new(Exit::Timeout, message).hint(format!(
+            "run `atoll testnet add` again to continue, or remove the node with `atoll \
+                 cluster leave {node}`"
         )),
         AddError::Start { node, source } => {
             let failed = failed_start(&source);
-            let what = format!("{node} is registered and owns nothing, but: {}", failed.what);
-            Failed { what, ..failed }.hint(format!(
-                "atoll testnet start {node} && atoll cluster join {node}; to be rid of it: atoll \
-                 cluster leave {node} && atoll testnet decommission {node}"
+            let message = format!(
+                "{node} was registered and owns no partitions, but did not start: {}",
+                failed.message
+            );
+            CliError { message, ..failed }.hint(format!(
+                "atoll testnet start {node} && atoll cluster join {node}; to remove it: \
+                     atoll cluster leave {node} && atoll testnet decommission {node}"
             ))
         }
     }

@@ -1,74 +1,75 @@
-//! Events as lines, errors as words with what to do about them.
+//! Formats testnet progress events.
 
 use std::time::Duration;
 
-use atoll_testnet::Event;
+use atoll_testnet::TestnetEvent;
 
-/// One line per event, on stderr: what a command prints on stdout is its result.
-pub fn line(event: Event) {
-    eprintln!("{}", words(&event));
+/// Prints an event to stderr. Stdout is reserved for the command's result.
+pub fn print_event(event: TestnetEvent) {
+    eprintln!("{}", format_event(&event));
 }
 
-/// An event as a line.
-pub fn words(event: &Event) -> String {
+/// Formats an event as one line.
+pub fn format_event(event: &TestnetEvent) -> String {
     match event {
-        Event::Warning(warning) => format!("\x1b[33mwarning\x1b[0m: {warning}"),
-        Event::NotGreeted { reason } => {
+        TestnetEvent::Warning(warning) => format!("\x1b[33mwarning\x1b[0m: {warning}"),
+        TestnetEvent::SmokeCheckFailed { reason } => {
             format!(
-                "\x1b[33mwarning\x1b[0m: the nodes run, but the first put and get failed: {reason}"
+                "\x1b[33mwarning\x1b[0m: the nodes are running, but the test put and get \
+                     failed: {reason}"
             )
         }
-        Event::Created { folder, first_port, nodes } => {
+        TestnetEvent::Created { dir, first_port, nodes } => {
             let ports = match u32::from(*first_port) + nodes - 1 {
                 last_port if *nodes > 1 => format!("UDP ports {first_port} to {last_port}"),
                 _ => format!("UDP port {first_port}"),
             };
-            format!("made {} with {ports}", folder.display())
+            format!("created {} with {ports}", dir.display())
         }
-        Event::PortTaken { port } => {
-            format!("  port {port} was taken meanwhile; trying the next ones")
+        TestnetEvent::PortTaken { port } => {
+            format!("  port {port} is now in use; trying the next block of ports")
         }
-        Event::Registered { node, address, zone } => {
+        TestnetEvent::Registered { node, address, zone } => {
             format!("  {node:<3} registered at {address}, zone {zone}")
         }
-        Event::Ready { node, after: Some(after) } => {
+        TestnetEvent::Ready { node, after: Some(after) } => {
             format!("  {node:<3} \x1b[32mready\x1b[0m after {}", ms(*after))
         }
-        Event::Ready { node, after: None } => {
-            format!("  {node:<3} \x1b[32mready\x1b[0m, ran already")
+        TestnetEvent::Ready { node, after: None } => {
+            format!("  {node:<3} \x1b[32mready\x1b[0m, already running")
         }
-        Event::Resumed { node } => format!("  {node:<3} goes on"),
-        Event::NotPaused { node } => format!("  {node:<3} was not paused"),
-        Event::Paused { node } => format!("  {node:<3} paused"),
-        Event::Stopped { node, after } => {
+        TestnetEvent::Resumed { node } => format!("  {node:<3} resumed"),
+        TestnetEvent::NotPaused { node } => format!("  {node:<3} was not paused"),
+        TestnetEvent::Paused { node } => format!("  {node:<3} paused"),
+        TestnetEvent::Stopped { node, after } => {
             format!("  {node:<3} stopped after {}", ms(*after))
         }
-        Event::KilledAfterStop { node, after } => {
-            format!("  {node:<3} killed: it did not end within {}", ms(*after))
+        TestnetEvent::KilledAfterStop { node, after } => {
+            format!("  {node:<3} killed: it did not stop within {}", ms(*after))
         }
-        Event::Killed { node } => format!("  {node:<3} killed"),
-        Event::Wiped { node } => format!("  {node:<3} wiped: its data is gone"),
-        Event::CertificateExpired { node } => {
-            format!("  {node:<3} shows a certificate that has expired")
+        TestnetEvent::Killed { node } => format!("  {node:<3} killed"),
+        TestnetEvent::Wiped { node } => format!("  {node:<3} wiped: its data was deleted"),
+        TestnetEvent::CertificateExpired { node } => {
+            format!("  {node:<3} now uses an expired certificate")
         }
-        Event::CertificateRenewed { node } => {
-            format!("  {node:<3} has a certificate that is good")
+        TestnetEvent::CertificateRenewed { node } => {
+            format!("  {node:<3} now uses a valid certificate")
         }
-        Event::NoMember { node, folder } => format!(
-            "  {node:<3} is no member of the ring any more and is not started; its files stay in {} until you remove them",
-            folder.display()
+        TestnetEvent::LeftRing { node, dir } => format!(
+            "  {node:<3} has left the ring and was not started; its files are kept in {}",
+            dir.display()
         ),
-        Event::NotRunning { node } => format!("  {node:<3} was not running"),
-        Event::Removed { folder } => format!("  removed {}", folder.display()),
+        TestnetEvent::NotRunning { node } => format!("  {node:<3} was not running"),
+        TestnetEvent::Removed { dir } => format!("  removed {}", dir.display()),
     }
 }
 
 /// Formats a count with the singular or plural form of its noun.
-pub fn plural(number: u32, one: &str, more: &str) -> String {
-    format!("{number} {}", if number == 1 { one } else { more })
+pub fn plural(number: u32, singular: &str, plural_form: &str) -> String {
+    format!("{number} {}", if number == 1 { singular } else { plural_form })
 }
 
-/// A time as people compare it.
+/// Formats a duration in milliseconds, with one decimal below 10 ms.
 pub fn ms(time: Duration) -> String {
     if time < Duration::from_millis(10) {
         format!("{:.1} ms", time.as_secs_f64() * 1000.0)

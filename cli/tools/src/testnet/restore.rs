@@ -2,120 +2,129 @@
 
 use atoll_cli::cluster::{
     restore::{
-        RestoreArgs, check, check_data, expect_data, make_room, refused, restore, say, verify,
+        RestoreArgs, check, check_data, expect_data, print_result, refused, restore,
+        set_aside_existing_data, verify,
     },
-    restore_access::Later,
+    restore_access::AccessSinceBackup,
 };
 use atoll_client::NodeId;
 use atoll_node::{
     NodeConfig,
-    backup::{restore::Extent, set::BackupSet, verify::Files},
+    backup::{restore::RestoreScope, set::BackupSet, verify::FileSelection},
 };
-use atoll_testnet::{Condition, Home, Node, Testnet};
+use atoll_testnet::{ProcessCondition, StateDir, Testnet, TestnetNode};
 
 use super::launcher;
 use crate::{
-    exit::{Failed, Result},
-    output::Format,
+    exit::{CliError, CliResult},
+    output::OutputFormat,
 };
 
 /// Restores all nodes of a testnet, and creates the testnet first if it does not exist.
-pub async fn run(args: &RestoreArgs, format: Format) -> Result<()> {
+pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
     let set = &BackupSet::open(&args.backup)?;
-    let home = Home::find()?;
+    let state_dir = StateDir::find()?;
     let name = args.testnet.as_deref().or(set.manifest().testnet.as_deref());
     let Some(name) = name else {
-        return Err(refused("the backup is not of a testnet".into()).hint(
-            "--config FILE on the host of each node, or --testnet NAME to make a testnet of it here",
+        return Err(refused("the backup was not taken from a testnet".into()).hint(
+            "use --config FILE on each node's host, or --testnet NAME to restore it as a \
+                 local testnet",
         ));
     };
-    verify(set, Files::All)?;
-    let is_there = home.entry(name)?.join("testnet.toml").is_file();
-    let (testnet, lock) = if is_there {
-        let testnet = Testnet::open(&home, Some(name))?;
+    verify(set, FileSelection::All)?;
+    let exists = state_dir.entry(name)?.join("testnet.toml").is_file();
+    let (testnet, lock) = if exists {
+        let testnet = Testnet::open(&state_dir, Some(name))?;
         let lock = testnet.lock(launcher()?.lock_limit()).await?;
         check_testnet(&testnet, set)?;
         (testnet, lock)
     } else {
-        atoll_testnet::remake(&home, name, set.view()).await?
+        atoll_testnet::recreate(&state_dir, name, set.view()).await?
     };
     let checked = check_nodes(&testnet, set, args.set_aside).and_then(|configs| {
-        let later = Later::collect(set, &configs, &args.access)?;
-        Ok((configs, later.for_whole_cluster(set, &args.access)))
+        let later_changes = AccessSinceBackup::collect(set, &configs, &args.access)?;
+        Ok((configs, later_changes.for_entire_cluster(set, &args.access)))
     });
     let (configs, access) = match checked {
         Ok(checked) => checked,
-        Err(failed) if is_there => return Err(failed),
+        Err(failed) if exists => return Err(failed),
         Err(failed) => {
-            // or it would start empty
+            // Remove the new testnet, which would otherwise start without data.
             drop(lock);
-            atoll_testnet::down(&home, &launcher()?, &testnet, true, &mut |_| {}).await?;
+            atoll_testnet::down(&state_dir, &launcher()?, &testnet, true, &mut |_| {}).await?;
             return Err(failed);
         }
     };
     let restored = async {
         for config in &configs {
-            make_room(config, args.set_aside)?;
+            set_aside_existing_data(config, args.set_aside)?;
             if set.node(config.node).is_some() {
                 expect_data(config)?;
             }
         }
         let mut done = Vec::new();
         for config in configs.into_iter().filter(|config| set.node(config.node).is_some()) {
-            let restored = restore(set, &config, Extent::WholeCluster, args, &access).await?;
+            let restored = restore(set, &config, RestoreScope::Cluster, args, &access).await?;
             done.push((config, restored));
         }
         Ok(done)
     };
-    let done = restored.await.map_err(|failed: Failed| {
-        let what = failed.what.replace("nothing was restored", "not every node was restored");
-        let again =
-            "the same again with --set-aside; nothing was removed, and no node starts before that";
-        Failed { what, ..failed }.hint(again)
+    let done = restored.await.map_err(|failed: CliError| {
+        let message = failed.message.replace("nothing was restored", "not every node was restored");
+        let retry_hint =
+            "retry with --set-aside; no data was removed, and nodes will not start until \
+                 the restore completes";
+        CliError { message, ..failed }.hint(retry_hint)
     })?;
-    say(set, Some(name), &done, format);
-    if format == Format::Table {
+    print_result(set, Some(name), &done, format);
+    if format == OutputFormat::Table {
         println!("Now start it: atoll testnet up --name {name}");
     }
     Ok(())
 }
 
-/// The settings of all nodes, if each can be restored, or begin empty.
-fn check_nodes(testnet: &Testnet, set: &BackupSet, may_set_aside: bool) -> Result<Vec<NodeConfig>> {
-    let check_node = |node: Node| {
+/// Returns the configurations of all nodes, after checking that each can be restored or start
+/// empty.
+fn check_nodes(
+    testnet: &Testnet,
+    set: &BackupSet,
+    may_set_aside: bool,
+) -> CliResult<Vec<NodeConfig>> {
+    let check_node = |node: TestnetNode| {
         let config =
             NodeConfig::load(&node.config()).map_err(|error| refused(error.to_string()))?;
         match set.node(node.id) {
-            Some(_) => check(set, &config, Extent::WholeCluster, may_set_aside)?,
-            None => check_data(&config, may_set_aside)?, // the others bring it what it owned
+            Some(_) => check(set, &config, RestoreScope::Cluster, may_set_aside)?,
+            None => check_data(&config, may_set_aside)?, // repaired from the other replicas
         }
         Ok(config)
     };
     testnet.nodes().into_iter().map(check_node).collect()
 }
 
-/// Refuses a testnet that runs, or is not the one that was backed up.
-fn check_testnet(testnet: &Testnet, set: &BackupSet) -> Result<()> {
+/// Fails if the testnet is running or does not match the backup.
+fn check_testnet(testnet: &Testnet, set: &BackupSet) -> CliResult<()> {
     let name = testnet.name();
-    let other = "another name, and a testnet is made of the backup: --testnet NAME";
+    let rename_hint = "restore into a new testnet with --testnet NAME";
     let (backup, cluster) = (set.manifest().cluster, testnet.spec().cluster);
     if backup != cluster {
-        let what = format!("the backup is of cluster {backup}, and testnet {name} is {cluster}");
-        return Err(refused(what).hint(other));
+        let message =
+            format!("the backup is from cluster {backup}, but testnet {name} is cluster {cluster}");
+        return Err(refused(message).hint(rename_hint));
     }
     for node in testnet.nodes() {
-        if let Condition::Running(_) | Condition::Paused(_) = node.condition()? {
-            let what = format!("{} of testnet {name} runs", node.id);
+        if let ProcessCondition::Running(_) | ProcessCondition::Paused(_) = node.condition()? {
+            let message = format!("{} of testnet {name} is running", node.id);
             return Err(
-                refused(what).hint(format!("atoll testnet down {name}, then the same again"))
+                refused(message).hint(format!("run `atoll testnet down {name}`, then retry"))
             );
         }
     }
-    let now: Vec<NodeId> = testnet.nodes().iter().map(|node| node.id).collect();
-    let then: Vec<NodeId> = set.view().members().iter().map(|member| member.id).collect();
-    if now != then {
-        let what = format!("nodes have come to testnet {name} or gone since the backup");
-        return Err(refused(what).hint(other));
+    let current_nodes: Vec<NodeId> = testnet.nodes().iter().map(|node| node.id).collect();
+    let backup_nodes: Vec<NodeId> = set.view().members().iter().map(|member| member.id).collect();
+    if current_nodes != backup_nodes {
+        let message = format!("the membership of testnet {name} has changed since the backup");
+        return Err(refused(message).hint(rename_hint));
     }
     Ok(())
 }

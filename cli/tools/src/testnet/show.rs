@@ -1,27 +1,27 @@
-//! All testnets, as a table and as a document; what to do after a wipe.
+//! Prints the list of testnets and the result of a wipe.
 
-use atoll_testnet::{Condition, Home, Testnet};
+use atoll_testnet::{ProcessCondition, StateDir, Testnet};
 
-use super::which::Chosen;
+use super::selection::SelectedNodes;
 use crate::{
-    exit::{Failed, Result},
-    output::{self, Format, cells, object},
+    exit::{CliError, CliResult},
+    output::{self, OutputFormat, cells, object},
 };
 
-/// `atoll testnet ls`.
-pub fn ls(home: &Home, format: Format) -> Result<()> {
-    let current = home.current()?;
+/// Runs `atoll testnet ls`.
+pub fn ls(state_dir: &StateDir, format: OutputFormat) -> CliResult<()> {
+    let current = state_dir.current()?;
     let (mut documents, mut rows) = (Vec::new(), Vec::new());
-    for name in home.names()? {
-        let testnet = match Testnet::open(home, Some(&name)).map_err(Failed::from) {
+    for name in state_dir.names()? {
+        let testnet = match Testnet::open(state_dir, Some(&name)).map_err(CliError::from) {
             Ok(testnet) => testnet,
-            // one that cannot be read shall not hide the others
+            // An unreadable testnet must not hide the others.
             Err(failed) => {
-                eprintln!("testnet {name}: {}", failed.what);
+                eprintln!("testnet {name}: {}", failed.message);
                 continue;
             }
         };
-        let (nodes, folder) = (testnet.nodes(), testnet.folder());
+        let (nodes, dir) = (testnet.nodes(), testnet.dir());
         let ports = nodes.iter().map(|node| node.address.port());
         let (first_port, last_port) = (ports.clone().min().unwrap_or(0), ports.max().unwrap_or(0));
         let (running, paused) = processes(&testnet)?;
@@ -32,27 +32,27 @@ pub fn ls(home: &Home, format: Format) -> Result<()> {
         }
         let last = if started_last { "*" } else { "" };
         let ports = format!("{first_port}-{last_port}");
-        rows.push(cells![name, last, processes, ports, folder.display()]);
+        rows.push(cells![name, last, processes, ports, dir.display()]);
         documents.push(object! {
             name,
             started_last,
-            // those that can answer
+            // Excludes paused nodes.
             running,
-            // stopped by a signal: their processes are there and do nothing
+            // Nodes frozen with SIGSTOP.
             paused,
             nodes: nodes.len(),
             first_port,
             last_port,
-            directory: folder.to_owned(),
+            directory: dir.to_owned(),
         });
     }
-    let missing = home.all_missing()?;
-    for (name, folder) in &missing {
-        eprintln!("testnet {name}: {} is not there, or empty", folder.display());
+    let missing = state_dir.all_missing()?;
+    for (name, dir) in &missing {
+        eprintln!("testnet {name}: {} is missing or empty", dir.display());
     }
-    if format == Format::Table && rows.is_empty() {
+    if format == OutputFormat::Table && rows.is_empty() {
         if missing.is_empty() {
-            eprintln!("no testnet is known; start one: atoll testnet up");
+            eprintln!("no testnets; create one with `atoll testnet up`");
         }
         return Ok(());
     }
@@ -62,31 +62,31 @@ pub fn ls(home: &Home, format: Format) -> Result<()> {
     Ok(())
 }
 
-/// How many nodes run, and how many are paused.
-fn processes(testnet: &Testnet) -> Result<(usize, usize)> {
+/// Returns the numbers of running and of paused nodes.
+fn processes(testnet: &Testnet) -> CliResult<(usize, usize)> {
     let (mut running, mut paused) = (0, 0);
     for node in testnet.nodes() {
         match node.condition()? {
-            Condition::Running(_) => running += 1,
-            Condition::Paused(_) => paused += 1,
-            Condition::Stopped | Condition::Dead => {}
+            ProcessCondition::Running(_) => running += 1,
+            ProcessCondition::Paused(_) => paused += 1,
+            ProcessCondition::Stopped | ProcessCondition::Dead => {}
         }
     }
     Ok((running, paused))
 }
 
-/// What to do after `atoll testnet fault add wipe`.
-pub fn wiped(chosen: &Chosen, format: Format) {
-    let name = chosen.testnet.name();
-    let next = format!("atoll testnet restart {} --name {name}", chosen.names());
+/// Prints the next step after `atoll testnet fault add wipe`.
+pub fn wiped(selection: &SelectedNodes, format: OutputFormat) {
+    let name = selection.testnet.name();
+    let next = format!("atoll testnet restart {} --name {name}", selection.names());
     match format {
-        Format::Json => output::json(&object! {
+        OutputFormat::Json => output::json(&object! {
             schema: "atoll.testnet-wipe/v1",
             name,
-            nodes: chosen.list(),
-            ?seed: chosen.seed,
+            nodes: selection.list(),
+            ?seed: selection.seed,
             next,
         }),
-        Format::Table | Format::Plain => eprintln!("next: {next}"),
+        OutputFormat::Table | OutputFormat::Plain => eprintln!("next: {next}"),
     }
 }

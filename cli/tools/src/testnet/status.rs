@@ -1,77 +1,84 @@
-//! `atoll testnet status`: one line per node, once or every second.
+//! `atoll testnet status`: prints one line per node, once or every second.
 //!
-//! What a look means is decided by `atoll_testnet`; here it gets words, colours and a document.
+//! `atoll_testnet` evaluates the cluster's health; this module formats it.
 
 use std::time::Duration;
 
 use atoll_client::{NodeId, NodeStatus};
-use atoll_testnet::{ANSWER_LIMIT, Flaw, Home, Look, Lookout, Net, NodeReport, State, Testnet};
+use atoll_testnet::{
+    NodeConnectivity, NodeProblem, NodeReport, STATUS_TIMEOUT, StateDir, Testnet, TestnetMonitor,
+    TestnetNodeState, TestnetSnapshot,
+};
 use clap::Args;
 use comfy_table::Color;
 use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::Named;
+use super::TestnetNameArg;
 use crate::{
-    exit::{Exit, Failed, Result},
-    output::{self, Format, Shown, object, unless_empty},
+    exit::{CliError, CliResult, Exit},
+    output::{self, ColoredCell, OutputFormat, object, unless_empty},
     stdio,
 };
 
-/// Which testnet, and how often.
+/// Arguments of `testnet status`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-RING %      part of all copies that the node owns
-KEYS        records it holds, deleted ones included
-HINTS       writes it keeps for others
-REPAIR LAG  how long ago the partition compared least lately was found equal with another owner
-NET         ok, slow (a round trip of 20 ms or more) or cut, and from whom; between nodes that are ready
+RING %      the node's share of all partition replicas
+KEYS        stored records, including tombstones
+HINTS       hinted writes stored for other nodes
+REPAIR LAG  longest time since one of its partitions was found in sync with another owner
+NET         links to other ready nodes: ok, slow (round trip of 20 ms or more) or cut
 
-Exits 0 if all nodes are ready, none is cut off from another, in doubt or read-only; else 5.
-`atoll testnet status` shows the processes on this machine, `atoll status` how each node is,
-`atoll testnet watch` all of it as it changes.")]
-pub struct StatusArgs {
-    /// Look again every second until Ctrl-C
+Exits with 0 if all nodes are ready and none is cut off, recovering or read-only; otherwise with 5.
+This command shows local processes. See `atoll status` for details of each node, and
+`atoll testnet watch` for a live dashboard.")]
+pub struct TestnetStatusArgs {
+    /// Refresh every second until Ctrl-C
     #[arg(long)]
     watch: bool,
 
     #[command(flatten)]
-    testnet: Named,
+    testnet: TestnetNameArg,
 }
 
 /// Runs the command.
-pub async fn run(args: StatusArgs, home: &Home, format: Format) -> Result<()> {
-    let testnet = args.testnet.open(home)?;
-    let mut lookout = Lookout::of(testnet);
+pub async fn run(
+    args: TestnetStatusArgs,
+    state_dir: &StateDir,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let testnet = args.testnet.open(state_dir)?;
+    let mut monitor = TestnetMonitor::new(testnet);
     if args.watch {
-        return watch(&mut lookout, format).await;
+        return watch(&mut monitor, format).await;
     }
-    let look = lookout.look(ANSWER_LIMIT).await?;
-    print!("{}", text(lookout.testnet(), &look, format));
-    if look.is_healthy() { Ok(()) } else { Err(Failed::silent(Exit::Degraded)) }
+    let snapshot = monitor.snapshot(STATUS_TIMEOUT).await?;
+    print!("{}", text(monitor.testnet(), &snapshot, format));
+    if snapshot.is_healthy() { Ok(()) } else { Err(CliError::silent(Exit::Degraded)) }
 }
 
-/// Looks every second. On a terminal each table takes the place of the one before. Ends with Ctrl-C, with the testnet, or when
-/// nobody reads any more.
-async fn watch(lookout: &mut Lookout, format: Format) -> Result<()> {
-    let redraws = format == Format::Table && stdio::is_terminal();
+/// Prints the status every second, in place on a terminal. Ends on Ctrl-C, when the testnet is
+/// removed or when stdout is closed.
+async fn watch(monitor: &mut TestnetMonitor, format: OutputFormat) -> CliResult<()> {
+    let redraws = format == OutputFormat::Table && stdio::is_terminal();
     let mut seconds = interval(Duration::from_secs(1));
     seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_first = true;
     loop {
         seconds.tick().await;
-        let look = lookout.look(ANSWER_LIMIT).await?;
-        let mut shown = text(lookout.testnet(), &look, format);
+        let snapshot = monitor.snapshot(STATUS_TIMEOUT).await?;
+        let mut rendered = text(monitor.testnet(), &snapshot, format);
         if redraws {
-            let mood = if look.is_healthy() { "healthy" } else { "degraded" };
-            shown.push_str(&format!("\n{mood}; every second until Ctrl-C\n"));
-        } else if format == Format::Table && !is_first {
-            shown.insert(0, '\n');
+            let health = if snapshot.is_healthy() { "healthy" } else { "degraded" };
+            rendered.push_str(&format!("\n{health}; refreshing every second, Ctrl-C to quit\n"));
+        } else if format == OutputFormat::Table && !is_first {
+            rendered.insert(0, '\n');
         }
         if redraws {
             stdio::clear_screen();
         }
-        print!("{shown}");
+        print!("{rendered}");
         if !stdio::is_open() {
             return Ok(());
         }
@@ -79,26 +86,27 @@ async fn watch(lookout: &mut Lookout, format: Format) -> Result<()> {
     }
 }
 
-fn text(testnet: &Testnet, look: &Look, format: Format) -> String {
+fn text(testnet: &Testnet, snapshot: &TestnetSnapshot, format: OutputFormat) -> String {
     match format {
-        Format::Json => output::json_text(&object! {
+        OutputFormat::Json => output::json_text(&object! {
             schema: "atoll.testnet-status/v1",
             name: testnet.name(),
-            directory: testnet.folder(),
+            directory: testnet.dir(),
             profile: testnet.profile(),
-            // all nodes serve
-            ready: look.reports.iter().all(|report| report.state == State::Ready),
-            // and nothing else is wrong: what the exit code says
-            healthy: look.is_healthy(),
-            nodes: documents(look),
+            // All nodes are ready.
+            ready: snapshot.reports.iter().all(|report| report.state == TestnetNodeState::Ready),
+            // All nodes are ready and have no problems; matches the exit code.
+            healthy: snapshot.is_healthy(),
+            nodes: documents(snapshot),
         }),
-        Format::Table | Format::Plain => table(look, format),
+        OutputFormat::Table | OutputFormat::Plain => table(snapshot, format),
     }
 }
 
-/// The table of nodes.
-pub fn table(look: &Look, format: Format) -> String {
-    let rows: Vec<Vec<Shown>> = look.reports.iter().map(|report| row(look, report)).collect();
+/// Formats the table of nodes.
+pub fn table(snapshot: &TestnetSnapshot, format: OutputFormat) -> String {
+    let rows: Vec<Vec<ColoredCell>> =
+        snapshot.reports.iter().map(|report| row(snapshot, report)).collect();
     let headings = [
         "NODE",
         "STATE",
@@ -116,15 +124,15 @@ pub fn table(look: &Look, format: Format) -> String {
     output::coloured(format, &headings, rows)
 }
 
-fn row(look: &Look, report: &NodeReport) -> Vec<Shown> {
+fn row(snapshot: &TestnetSnapshot, report: &NodeReport) -> Vec<ColoredCell> {
     let node = &report.node;
-    let (state, tone) = state(look, report);
+    let (state, color) = state(snapshot, report);
     let mut row = vec![
         node.id.to_string().into(),
-        tone.says(state),
+        color.cell(state),
         node.address.to_string().into(),
         node.zone.clone().into(),
-        look.share(node.id).map_or("-".into(), |share| format!("{:.1}", share * 100.0)).into(),
+        snapshot.share(node.id).map_or("-".into(), |share| format!("{:.1}", share * 100.0)).into(),
     ];
     let Some(status) = &report.status else {
         row.extend((0..7).map(|_| "-".into()));
@@ -134,12 +142,12 @@ fn row(look: &Look, report: &NodeReport) -> Vec<Shown> {
         status.keys.to_string().into(),
         match status.hints {
             0 => "0".into(),
-            hints => Tone::Fair.says(hints.to_string()),
+            hints => StatusColor::Warning.cell(hints.to_string()),
         },
         lag(status.compared_ms_ago).into(),
-        look.net(node.id).map_or("-".into(), |net| {
-            let (words, tone) = connections(&net);
-            tone.says(words)
+        snapshot.net(node.id).map_or("-".into(), |net| {
+            let (label, color) = connections(&net);
+            color.cell(label)
         }),
         status.epoch.to_string().into(),
         humantime::format_duration(Duration::from_secs(status.uptime_ms / 1000)).to_string().into(),
@@ -148,65 +156,69 @@ fn row(look: &Look, report: &NodeReport) -> Vec<Shown> {
     row
 }
 
-/// How good it is what a word says; the same colours in the table and on the screen of `watch`.
+/// The color class of a status value, shared by the table and the `watch` dashboard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tone {
-    /// As it should be.
+pub enum StatusColor {
+    /// Healthy.
     Good,
-    /// Not quite.
-    Fair,
-    /// Broken.
+    /// Degraded.
+    Warning,
+    /// Failed.
     Bad,
-    /// Not of interest now.
-    Quiet,
+    /// Intentionally stopped or not relevant.
+    Inactive,
 }
 
-impl Tone {
+impl StatusColor {
     fn colour(self) -> Color {
         match self {
-            Tone::Good => Color::Green,
-            Tone::Fair => Color::Yellow,
-            Tone::Bad => Color::Red,
-            Tone::Quiet => Color::DarkGrey,
+            StatusColor::Good => Color::Green,
+            StatusColor::Warning => Color::Yellow,
+            StatusColor::Bad => Color::Red,
+            StatusColor::Inactive => Color::DarkGrey,
         }
     }
 
-    fn says(self, words: String) -> Shown {
-        Shown::of(words, Some(self.colour()))
+    fn cell(self, label: String) -> ColoredCell {
+        ColoredCell::new(label, Some(self.colour()))
     }
 }
 
-/// The state of a node in words, behind a symbol for whoever sees no colour.
-pub fn state(look: &Look, report: &NodeReport) -> (String, Tone) {
-    let flaws = look.flaws(report);
-    let mut words = format!("{} {}", symbol(report.state), report.state.word());
-    for flaw in &flaws {
-        match flaw {
-            Flaw::InDoubt => words.push_str(", in doubt"),
-            Flaw::ReadOnly => words.push_str(", read-only"),
-            Flaw::NotReady | Flaw::Cut => {} // said by the state itself, and under NET
+/// Returns the state label of a node, prefixed with a symbol for terminals without color.
+pub fn state(snapshot: &TestnetSnapshot, report: &NodeReport) -> (String, StatusColor) {
+    let problems = snapshot.problems(report);
+    let mut label = format!("{} {}", symbol(report.state), report.state.as_str());
+    for problem in &problems {
+        match problem {
+            NodeProblem::Recovering => label.push_str(", recovering"),
+            NodeProblem::ReadOnly => label.push_str(", read-only"),
+            NodeProblem::NotReady | NodeProblem::Cut => {} // shown by the state and in the NET column
         }
     }
-    let tone = match report.state {
-        State::Ready if flaws.is_empty() || flaws == [Flaw::Cut] => Tone::Good,
-        State::Ready | State::Starting | State::Paused => Tone::Fair,
-        State::Stopped => Tone::Quiet,
-        State::Dead => Tone::Bad,
+    let color = match report.state {
+        TestnetNodeState::Ready if problems.is_empty() || problems == [NodeProblem::Cut] => {
+            StatusColor::Good
+        }
+        TestnetNodeState::Ready | TestnetNodeState::Starting | TestnetNodeState::Paused => {
+            StatusColor::Warning
+        }
+        TestnetNodeState::Stopped => StatusColor::Inactive,
+        TestnetNodeState::Dead => StatusColor::Bad,
     };
-    (words, tone)
+    (label, color)
 }
 
-fn symbol(state: State) -> char {
+fn symbol(state: TestnetNodeState) -> char {
     match state {
-        State::Ready => '●',
-        State::Starting => '◐',
-        State::Paused => '‖',
-        State::Stopped => '○',
-        State::Dead => '✗',
+        TestnetNodeState::Ready => '●',
+        TestnetNodeState::Starting => '◐',
+        TestnetNodeState::Paused => '‖',
+        TestnetNodeState::Stopped => '○',
+        TestnetNodeState::Dead => '✗',
     }
 }
 
-/// How long ago, in full seconds, rounded up: what is promised holds.
+/// Formats the repair lag in seconds, rounded up so that it is never understated.
 pub fn lag(compared_ms_ago: u64) -> String {
     match compared_ms_ago {
         u64::MAX => "not yet".into(),
@@ -214,12 +226,12 @@ pub fn lag(compared_ms_ago: u64) -> String {
     }
 }
 
-/// How a node is connected, in words.
-pub fn connections(net: &Net) -> (String, Tone) {
+/// Describes a node's connectivity.
+pub fn connections(net: &NodeConnectivity) -> (String, StatusColor) {
     let cut = net.cut.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     let slow = match net.slow.iter().map(|(_, micros)| micros / 1000).max() {
-        Some(most) if net.slow.len() > 1 && net.slow.len() == net.connected => {
-            format!("all, up to {most} ms")
+        Some(max_ms) if net.slow.len() > 1 && net.slow.len() == net.connected => {
+            format!("all, up to {max_ms} ms")
         }
         _ => {
             let each = net.slow.iter().map(|(node, micros)| format!("{node} {} ms", micros / 1000));
@@ -227,55 +239,56 @@ pub fn connections(net: &Net) -> (String, Tone) {
         }
     };
     match (cut.is_empty(), slow.is_empty()) {
-        (true, true) => ("ok".into(), Tone::Good),
-        (true, false) => (format!("slow to {slow}"), Tone::Fair),
-        (false, _) if net.connected == 0 => ("cut from all".into(), Tone::Bad),
-        (false, true) => (format!("cut from {cut}"), Tone::Bad),
-        (false, false) => (format!("cut from {cut}; slow to {slow}"), Tone::Bad),
+        (true, true) => ("ok".into(), StatusColor::Good),
+        (true, false) => (format!("slow to {slow}"), StatusColor::Warning),
+        (false, _) if net.connected == 0 => ("cut from all".into(), StatusColor::Bad),
+        (false, true) => (format!("cut from {cut}"), StatusColor::Bad),
+        (false, false) => (format!("cut from {cut}; slow to {slow}"), StatusColor::Bad),
     }
 }
 
-/// The nodes in JSON. What only a node itself can tell is absent unless it answers.
-pub fn documents(look: &Look) -> Vec<impl Serialize> {
-    let documents = look.reports.iter().map(|report| {
+/// Returns the JSON form of the nodes. Fields that a node reports itself are absent if it did not
+/// respond.
+pub fn documents(snapshot: &TestnetSnapshot) -> Vec<impl Serialize> {
+    let documents = snapshot.reports.iter().map(|report| {
         let node = &report.node;
-        let told = report.status.as_ref().map(told);
+        let reported = report.status.as_ref().map(status_document);
         object! {
             node: node.id.to_string(),
-            state: report.state.word(),
+            state: report.state.as_str(),
             ?pid: report.pid,
             address: node.address.to_string(),
             zone: node.zone.clone(),
             log: node.log(),
-            // part of all copies that it owns, 0 to 1
-            ?ring_share: look.share(node.id),
-            ?net: look.net(node.id).as_ref().map(net_document),
-            ..told,
+            // The node's share of all partition replicas, from 0 to 1.
+            ?ring_share: snapshot.share(node.id),
+            ?net: snapshot.net(node.id).as_ref().map(net_document),
+            ..reported,
         }
     });
     documents.collect()
 }
 
-fn told(status: &NodeStatus) -> impl Serialize {
+fn status_document(status: &NodeStatus) -> impl Serialize {
     object! {
         epoch: status.epoch,
         keys: status.keys,
         hints: status.hints,
         incarnation: status.incarnation,
-        // what it waits for before it serves
-        ?rising: unless_empty(&status.rising),
-        partitions_in_doubt: status.partitions_in_doubt,
-        keys_in_doubt: status.keys_in_doubt,
+        // The condition that the node is waiting for before it serves requests.
+        ?starting: unless_empty(&status.starting_reason),
+        unverified_partitions: status.unverified_partitions,
+        unverified_keys: status.unverified_keys,
         quarantined_ranges: status.quarantined_ranges,
         ?read_only: unless_empty(&status.read_only),
-        // absent = some partition was not compared since the start
+        // Absent if some partition has not been compared since startup.
         ?compared_ms_ago: Some(status.compared_ms_ago).filter(|ms| *ms != u64::MAX),
         uptime_ms: status.uptime_ms,
         resident_bytes: status.resident_bytes,
     }
 }
 
-fn net_document(net: &Net) -> impl Serialize + use<> {
+fn net_document(net: &NodeConnectivity) -> impl Serialize + use<> {
     let slow = net.slow.iter().map(|(node, micros)| {
         object! {
             node: node.to_string(),
@@ -297,40 +310,54 @@ fn net_document(net: &Net) -> impl Serialize + use<> {
 mod tests {
     use super::*;
 
-    /// Each way to be connected in words, and how loud it is said.
     #[test]
-    fn net_in_words() {
+    fn connectivity_has_expected_label_and_color() {
         let two = || vec![NodeId(2), NodeId(4)];
         let slow = || vec![(NodeId(3), 41_700)];
         let cases = [
-            (Net { connected: 4, ..Net::default() }, "ok", Tone::Good),
-            (Net { slow: slow(), connected: 4, ..Net::default() }, "slow to n3 41 ms", Tone::Fair),
             (
-                Net {
+                NodeConnectivity { connected: 4, ..NodeConnectivity::default() },
+                "ok",
+                StatusColor::Good,
+            ),
+            (
+                NodeConnectivity { slow: slow(), connected: 4, ..NodeConnectivity::default() },
+                "slow to n3 41 ms",
+                StatusColor::Warning,
+            ),
+            (
+                NodeConnectivity {
                     slow: vec![(NodeId(2), 70_000), (NodeId(3), 99_900)],
                     cut: vec![],
                     connected: 2,
                 },
                 "slow to all, up to 99 ms",
-                Tone::Fair,
+                StatusColor::Warning,
             ),
-            (Net { cut: two(), connected: 2, ..Net::default() }, "cut from n2, n4", Tone::Bad),
-            (Net { cut: two(), ..Net::default() }, "cut from all", Tone::Bad),
             (
-                Net { cut: two(), slow: slow(), connected: 2 },
+                NodeConnectivity { cut: two(), connected: 2, ..NodeConnectivity::default() },
+                "cut from n2, n4",
+                StatusColor::Bad,
+            ),
+            (
+                NodeConnectivity { cut: two(), ..NodeConnectivity::default() },
+                "cut from all",
+                StatusColor::Bad,
+            ),
+            (
+                NodeConnectivity { cut: two(), slow: slow(), connected: 2 },
                 "cut from n2, n4; slow to n3 41 ms",
-                Tone::Bad,
+                StatusColor::Bad,
             ),
         ];
-        for (net, words, tone) in cases {
-            assert_eq!(connections(&net), (words.to_owned(), tone));
+        for (net, label, color) in cases {
+            assert_eq!(connections(&net), (label.to_owned(), color));
         }
     }
 
-    /// A lag is never said to be shorter than it is, and one that was never measured is none.
     #[test]
-    fn lags() {
-        let said = [0, 1, 1000, 1001, u64::MAX].map(lag);
-        assert_eq!(said, ["0 s", "1 s", "1 s", "2 s", "not yet"]);
+    fn repair_lag_is_rounded_up() {
+        let formatted = [0, 1, 1000, 1001, u64::MAX].map(lag);
+        assert_eq!(formatted, ["0 s", "1 s", "1 s", "2 s", "not yet"]);
     }
 }

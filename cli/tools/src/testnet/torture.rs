@@ -1,8 +1,9 @@
-//! `atoll testnet torture`: a load of everything, on nodes to which everything happens, and the judges of what came of it.
+//! `atoll testnet torture`: runs a mixed workload under random faults and checks the history.
 //!
-//! The load is `bench`'s, the faults are `testnet`'s, the judges are `check`'s; here they meet. In order of time: a testnet, the
-//! load beside the plan of faults, everything healed, the cluster's time to settle, the verdict, the end of the testnet. Ctrl-C
-//! ends the second of these early; a second Ctrl-C ends all at once.
+//! Combines the workload from `atoll-bench`, the faults from `atoll-testnet` and the checker from
+//! `atoll-check`. The phases are: start a testnet, run the workload and the fault plan, heal, wait
+//! for convergence, check, and stop the testnet. Ctrl-C ends the workload early; a second Ctrl-C
+//! aborts the run.
 
 use std::{
     collections::BTreeMap,
@@ -11,71 +12,71 @@ use std::{
     time::Duration,
 };
 
-use atoll_bench::{Note, Torture, TortureLoad, TortureReport};
+use atoll_bench::{FaultNote, TortureLoad, TortureReport, TortureSettings};
 use atoll_client::{Client, NodeId, Profile};
 use atoll_testnet::{
-    Home, Launcher, Testnet, Wish,
-    torture::{Ended, FaultKind, FaultRunner, Plan, Said},
+    Launcher, SpecOverrides, StateDir, Testnet,
+    torture::{FaultEvent, FaultKind, FaultRunner, TorturePlan, UnexpectedExit},
 };
 use clap::Args;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{judge, launcher, messages::line, up::Interrupt};
+use super::{check, launcher, messages::print_event, up::Interrupt};
 use crate::{
     bench,
-    exit::{Exit, Failed, Result},
-    output::Format,
+    exit::{CliError, CliResult, Exit},
+    output::OutputFormat,
 };
 
 mod report;
 
-use report::Report;
+use report::TortureSummary;
 
-/// How long, with what, and what goes wrong.
+/// Arguments of `testnet torture`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  atoll testnet torture                              a minute, with a seed that nobody has used
-  atoll testnet torture --for 10m --seed 7           the plan of seed 7
-  atoll testnet torture --faults kill,pause          nothing else goes wrong
-  atoll testnet torture --faults none                the load alone
-  atoll testnet judge HISTORY                        the verdict again, from what was written down
+  atoll testnet torture                              one minute with a random seed
+  atoll testnet torture --for 10m --seed 7           a reproducible fault plan
+  atoll testnet torture --faults kill,pause          only these kinds of faults
+  atoll testnet torture --faults none                only the workload
+  atoll testnet check HISTORY                        check a recorded history again
 
-A testnet of its own is started, and removed if every promise was kept; otherwise it stays, for whoever wants to
-look. The load writes, reads, counts and deletes values of all kinds, with levels and contexts drawn at random, half
-of it in sessions. What goes wrong, with whom and when, follows from the seed, the length, the number of nodes and
-the kinds of faults; what the processes make of it differs from run to run.
+The command starts a dedicated testnet, and removes it unless the run fails. The workload writes,
+reads, increments and deletes values in all bucket kinds, with random consistency levels and
+contexts; half of it uses sessions. The fault plan is determined by the seed, the duration, the
+number of nodes and the fault kinds. The behavior of the processes still varies between runs.
 
-A disk is wiped only when all others can spare it: everything else may happen at any time. A wipe waits until the
-cluster is well again, and the steps after it are put off with it.
+A disk is wiped only when the cluster is healthy, so a wipe may delay the steps after it. All other
+faults can occur at any time.
 
-Ctrl-C heals everything and judges what there is; a second Ctrl-C ends all at once.
+Ctrl-C heals all faults and checks the history so far. A second Ctrl-C aborts immediately.
 
-Exit codes: 0 every promise was kept, 1 a node ended by itself, 2 refused, 5 the cluster did not come back,
-11 a promise was broken, 130 interrupted (what there was until then kept every promise).")]
+Exit codes: 0 no violations, 1 a node exited unexpectedly, 2 invalid arguments, 5 the cluster did
+not recover, 11 a property was violated, 130 interrupted without violations.")]
 pub struct TortureArgs {
-    /// How long things go wrong
+    /// Duration of the fault injection phase
     #[arg(long = "for", value_name = "TIME", default_value = "1m", value_parser = humantime::parse_duration)]
     length: Duration,
 
-    /// What the plan and the load are drawn from [default: one that nobody has used]
+    /// Seed for the fault plan and the workload [default: random]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 
-    /// What may go wrong: kill, pause, stop, wipe, partition, isolate, slow, flaky, disk-full, disk-slow, clock; or none
-    /// [default: all of it]
+    /// Faults to inject: kill, pause, stop, wipe, partition, isolate, slow, flaky, disk-full,
+    /// disk-slow, clock, all or none
     #[arg(long, value_name = "KIND,...", value_delimiter = ',', default_value = "all")]
-    faults: Vec<Wanted>,
+    faults: Vec<FaultKindsArg>,
 
-    /// How many nodes
+    /// Number of nodes
     #[arg(short = 'n', long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=64))]
     nodes: u32,
 
-    /// Clients that ask at the same time
+    /// Number of concurrent clients
     #[arg(long, short = 'c', value_name = "N", default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=1000))]
     clients: u32,
 
-    /// About so many operations per second, all clients together
+    /// Approximate total operations per second
     #[arg(long, value_name = "N", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
 
@@ -83,87 +84,89 @@ pub struct TortureArgs {
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
 
-    /// How long the cluster may take to settle in the end
+    /// Maximum time to wait for the replicas to converge after the run
     #[arg(long, value_name = "TIME", default_value = "3m", value_parser = humantime::parse_duration)]
     wait: Duration,
 
-    /// A testnet that is there, which is kept [default: one of its own]
+    /// Use this existing testnet and keep it afterwards [default: a dedicated testnet]
     #[arg(long, value_name = "NAME", conflicts_with_all = ["nodes", "base_port"])]
     name: Option<String>,
 
-    /// Where the first free block of UDP ports is searched from [default: 7401]
+    /// Lowest UDP port; the first free block at or above it is used [default: 7401]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     base_port: Option<u16>,
 }
 
-/// Kinds of faults as they are typed: one of them, `all` or `none`.
+/// One value of `--faults`: a fault kind, `all` or `none`.
 #[derive(Clone, Debug)]
-struct Wanted(Vec<FaultKind>);
+struct FaultKindsArg(Vec<FaultKind>);
 
-impl std::str::FromStr for Wanted {
+impl std::str::FromStr for FaultKindsArg {
     type Err = String;
 
-    fn from_str(word: &str) -> Result<Self, String> {
-        Ok(Wanted(match word {
+    fn from_str(label: &str) -> CliResult<Self, String> {
+        Ok(FaultKindsArg(match label {
             "all" => FaultKind::ALL.to_vec(),
             "none" => Vec::new(),
-            word => vec![word.parse()?],
+            label => vec![label.parse()?],
         }))
     }
 }
 
-/// Where the torture takes place.
-struct Ground {
+/// The testnet, history file and seed of a torture run.
+struct TortureEnvironment {
     testnet: Testnet,
     launcher: Launcher,
-    is_own: bool,
-    /// The testnet started last before ours.
+    is_dedicated: bool,
+    /// The default testnet before this run.
     current: Option<String>,
     history: PathBuf,
     seed: u64,
 }
 
-/// What came of the load and the faults.
-struct Ran {
+/// The results of the workload and the fault plan.
+struct TortureRun {
     load: TortureReport,
     faults: BTreeMap<FaultKind, u64>,
-    ended: Vec<Ended>,
+    ended: Vec<UnexpectedExit>,
     length: Duration,
     interrupted: bool,
 }
 
 /// Runs the command.
-pub async fn run(home: &Home, args: TortureArgs, format: Format) -> Result<()> {
+pub async fn run(state_dir: &StateDir, args: TortureArgs, format: OutputFormat) -> CliResult<()> {
     let kinds = args.kinds()?;
-    let (during_start, mut interrupt) = (Interrupt::expect()?, Interrupt::expect()?);
-    let ground = Ground::prepare(home, &args, during_start).await?;
-    ground.check(&kinds)?;
-    let (told, interrupts) = watch::channel(0_u32);
+    let (during_start, mut interrupt) = (Interrupt::install()?, Interrupt::install()?);
+    let environment = TortureEnvironment::prepare(state_dir, &args, during_start).await?;
+    environment.check(&kinds)?;
+    let (interrupt_sender, interrupts) = watch::channel(0_u32);
     let listening = tokio::spawn(async move {
         loop {
             interrupt.next().await;
-            told.send_modify(|count| *count += 1);
+            interrupt_sender.send_modify(|count| *count += 1);
         }
     });
-    let judged = tokio::select! { biased;
+    let check_result = tokio::select! { biased;
         () = interrupted(interrupts.clone(), 2) => None,
-        judged = ground.torture_and_judge(&args, &kinds, interrupts.clone(), format) => Some(judged),
+        check_result = environment.run_and_check(&args, &kinds, interrupts.clone(), format) => Some(check_result),
     };
     listening.abort();
-    let is_clean = judged.as_ref().is_some_and(Result::is_ok);
-    ground.end(home, is_clean).await?;
-    let Some(judged) = judged else {
-        let what =
-            format!("interrupted twice; what was recorded is in {}", ground.history.display());
-        return Err(Failed::new(Exit::Interrupted, what));
+    let is_clean = check_result.as_ref().is_some_and(CliResult::is_ok);
+    environment.end(state_dir, is_clean).await?;
+    let Some(check_result) = check_result else {
+        let message = format!(
+            "aborted by a second Ctrl-C; the partial history is in {}",
+            environment.history.display()
+        );
+        return Err(CliError::new(Exit::Interrupted, message));
     };
-    match judged? {
-        true => Err(Failed::silent(Exit::Interrupted)),
+    match check_result? {
+        true => Err(CliError::silent(Exit::Interrupted)),
         false => Ok(()),
     }
 }
 
-/// Done when there were so many Ctrl-C.
+/// Completes when Ctrl-C has been pressed `count` times.
 async fn interrupted(mut interrupts: watch::Receiver<u32>, count: u32) {
     if interrupts.wait_for(|seen| *seen >= count).await.is_err() {
         std::future::pending::<()>().await;
@@ -171,140 +174,159 @@ async fn interrupted(mut interrupts: watch::Receiver<u32>, count: u32) {
 }
 
 impl TortureArgs {
-    fn kinds(&self) -> Result<Vec<FaultKind>> {
-        if self.faults.len() > 1 && self.faults.iter().any(|Wanted(kinds)| kinds.is_empty()) {
-            return Err(Failed::refused("`none` and something cannot both be")
-                .hint("--faults none, or without it"));
+    fn kinds(&self) -> CliResult<Vec<FaultKind>> {
+        if self.faults.len() > 1 && self.faults.iter().any(|FaultKindsArg(kinds)| kinds.is_empty())
+        {
+            return Err(CliError::refused("`none` cannot be combined with other fault kinds")
+                .hint("use --faults none on its own, or remove `none` from the list"));
         }
         let mut kinds: Vec<FaultKind> =
-            self.faults.iter().flat_map(|Wanted(kinds)| kinds.iter().copied()).collect();
+            self.faults.iter().flat_map(|FaultKindsArg(kinds)| kinds.iter().copied()).collect();
         kinds.sort_unstable();
         kinds.dedup();
         Ok(kinds)
     }
 }
 
-impl Ground {
-    /// A testnet all of whose nodes are ready, and a place for the history.
-    async fn prepare(home: &Home, args: &TortureArgs, interrupt: Interrupt) -> Result<Self> {
-        // short enough to be typed again
+impl TortureEnvironment {
+    /// Starts the testnet, waits until all nodes are ready and chooses the history file.
+    async fn prepare(
+        state_dir: &StateDir,
+        args: &TortureArgs,
+        interrupt: Interrupt,
+    ) -> CliResult<Self> {
+        // A 32-bit seed is short enough to retype.
         let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
         let name = match &args.name {
-            Some(name) => home.pick(Some(name))?,
-            None => unused(home, seed)?,
+            Some(name) => state_dir.pick(Some(name))?,
+            None => unused_name(state_dir, seed)?,
         };
         let history = match &args.history {
             Some(file) => file.clone(),
-            None => default_history(home, &name)?,
+            None => default_history(state_dir, &name)?,
         };
         if history.exists() {
-            let what = format!("{} is there already", history.display());
-            return Err(Failed::refused(what)
-                .hint("another name; a history is evidence and is not overwritten"));
+            let message = format!("history file {} already exists", history.display());
+            return Err(CliError::refused(message).hint(
+                "choose another file name; an existing history is evidence and is never \
+                         overwritten",
+            ));
         }
-        let launcher = Launcher { ready_limit: READY_LIMIT, ..launcher()? };
-        let current = home.current()?;
-        let is_own = args.name.is_none();
-        let wish = Wish {
+        let launcher = Launcher { ready_limit: READY_TIMEOUT, ..launcher()? };
+        let current = state_dir.current()?;
+        let is_dedicated = args.name.is_none();
+        let overrides = SpecOverrides {
             name: Some(name),
-            nodes: is_own.then_some(args.nodes),
-            replicas: (is_own && args.nodes < 3)
+            nodes: is_dedicated.then_some(args.nodes),
+            replicas: (is_dedicated && args.nodes < 3)
                 .then(|| u8::try_from(args.nodes).expect("less than 3")),
-            partitions: is_own.then_some(PARTITIONS),
+            partitions: is_dedicated.then_some(PARTITIONS),
             base_port: args.base_port,
-            allow_faults: is_own,
-            ..Wish::default()
+            allow_faults: is_dedicated,
+            ..SpecOverrides::default()
         };
-        let up = atoll_testnet::up(home, &launcher, &wish, interrupt.comes(), &mut line).await;
+        let up =
+            atoll_testnet::up(state_dir, &launcher, &overrides, interrupt.wait(), &mut print_event)
+                .await;
         let testnet = match up {
             Ok(up) => up.testnet,
             Err(error) => {
-                // nobody has used it yet
-                if let (true, Ok(testnet)) = (is_own, Testnet::open(home, wish.name.as_deref())) {
-                    atoll_testnet::down(home, &launcher, &testnet, true, &mut line).await?;
+                // The new testnet has not been used, so remove it.
+                if let (true, Ok(testnet)) =
+                    (is_dedicated, Testnet::open(state_dir, overrides.name.as_deref()))
+                {
+                    atoll_testnet::down(state_dir, &launcher, &testnet, true, &mut print_event)
+                        .await?;
                 }
                 return Err(error.into());
             }
         };
-        Ok(Ground { testnet, launcher, is_own, current, history, seed })
+        Ok(TortureEnvironment { testnet, launcher, is_dedicated, current, history, seed })
     }
 
-    /// Whether the nodes let themselves be broken as is wanted. Our own do.
-    fn check(&self, kinds: &[FaultKind]) -> Result<()> {
-        let asks_nodes = kinds.iter().find(|kind| !kind.is_of_processes());
-        match asks_nodes.filter(|_| !self.testnet.spec().allow_faults) {
+    /// Checks that the testnet allows the requested faults. A dedicated testnet always does.
+    fn check(&self, kinds: &[FaultKind]) -> CliResult<()> {
+        let needs_fault_injection = kinds.iter().find(|kind| !kind.is_process_fault());
+        match needs_fault_injection.filter(|_| !self.testnet.spec().allow_faults) {
             None => Ok(()),
             Some(kind) => {
-                let (name, kind) = (self.testnet.name(), kind.word());
-                let what = format!("the nodes of {name} take no faults such as {kind}");
-                Err(Failed::refused(what).hint(
-                    "--faults kill,pause,stop,wipe; or a testnet of `testnet up --allow-faults`",
+                let (name, kind) = (self.testnet.name(), kind.as_str());
+                let message = format!(
+                    "testnet {name} does not allow fault injection, which `{kind}` requires"
+                );
+                Err(CliError::refused(message).hint(
+                    "use --faults kill,pause,stop,wipe, or a testnet started with `testnet \
+                         up --allow-faults`",
                 ))
             }
         }
     }
 
-    /// Everything between the start and the end. `true`: it was interrupted, and what there was is clean.
-    async fn torture_and_judge(
+    /// Runs the workload and the faults, then checks the history. Returns `Ok(true)` if the run was
+    /// interrupted and had no violations.
+    async fn run_and_check(
         &self,
         args: &TortureArgs,
         kinds: &[FaultKind],
         interrupts: watch::Receiver<u32>,
-        format: Format,
-    ) -> Result<bool> {
+        format: OutputFormat,
+    ) -> CliResult<bool> {
         let before = self.losses().await?;
         let profile = Profile::load(&self.testnet.profile());
-        let profile = profile.map_err(|error| Failed::new(Exit::Other, error.to_string()))?;
-        let ran = self.torture(args, kinds, &profile, interrupts).await?;
+        let profile = profile.map_err(|error| CliError::new(Exit::Other, error.to_string()))?;
+        let run_result = self.torture(args, kinds, &profile, interrupts).await?;
         let client = Client::connect(&profile).await.map_err(|error| {
-            Failed::new(Exit::Degraded, format!("nobody answers in the end: {error}"))
+            CliError::new(
+                Exit::Degraded,
+                format!("cannot connect to the cluster after the run: {error}"),
+            )
         })?;
-        let mut judge = judge::hear(&self.history)?;
-        let settled = judge::settle(&judge, &client, args.wait).await;
+        let mut checker = check::load_history(&self.history)?;
+        let settled = check::settle(&checker, &client, args.wait).await;
         client.close().await;
         let settled = settled?;
-        judge::append(&self.history, &settled.events).map_err(|error| {
-            Failed::new(Exit::Other, format!("cannot write {}: {error}", self.history.display()))
+        check::append(&self.history, &settled.events).map_err(|error| {
+            CliError::new(Exit::Other, format!("cannot write {}: {error}", self.history.display()))
         })?;
-        judge::hear_the_end(&mut judge, &settled.events);
-        let verdict = judge.verdict();
-        let window = judge::window(&verdict, &self.history, &[])?;
-        let report = Report {
-            ground: self,
-            ran: &ran,
+        check::observe_final_state(&mut checker, &settled.events);
+        let verdict = checker.verdict();
+        let window = check::window(&verdict, &self.history, &[])?;
+        let report = TortureSummary {
+            environment: self,
+            run_result: &run_result,
             settled: &settled,
             verdict: &verdict,
             window: window.as_ref(),
-            unfounded: &self.unfounded(kinds, &before).await?,
+            unexpected_losses: &self.unexpected_losses(kinds, &before).await?,
         };
         report.print(format);
         match report.exit() {
-            None => Ok(ran.interrupted),
-            Some(exit) => Err(Failed::silent(exit)),
+            None => Ok(run_result.interrupted),
+            Some(exit) => Err(CliError::silent(exit)),
         }
     }
 
-    /// The load beside the faults, and everything healed.
+    /// Runs the workload and the fault plan concurrently, then heals all faults.
     async fn torture(
         &self,
         args: &TortureArgs,
         kinds: &[FaultKind],
         profile: &Profile,
         interrupts: watch::Receiver<u32>,
-    ) -> Result<Ran> {
-        let load = Torture {
+    ) -> CliResult<TortureRun> {
+        let load = TortureSettings {
             history: self.history.clone(),
             clients: args.clients,
             rate: args.rate,
             seed: self.seed,
-            durable_min: match kinds.iter().any(|kind| kind.takes_data()) {
+            durable_min: match kinds.iter().any(|kind| kind.destroys_data()) {
                 true => self.testnet.spec().replicas.min(2),
                 false => 1,
             },
         };
-        let load = TortureLoad::prepare(&load, profile).await.map_err(bench::failed)?;
+        let load = TortureLoad::prepare(&load, profile).await.map_err(bench::to_cli_error)?;
         let ids: Vec<NodeId> = self.testnet.nodes().iter().map(|node| node.id).collect();
-        let plan = Plan::draw(self.seed, args.length, &ids, kinds);
+        let plan = TorturePlan::generate(self.seed, args.length, &ids, kinds);
         let length = humantime::format_duration(args.length);
         eprintln!(
             "\ntorture of {} for {length}, seed {}: {} steps are planned",
@@ -316,55 +338,63 @@ impl Ground {
         let (stop, stopped) = oneshot::channel();
         let load = async {
             let until = async { drop(stopped.await) };
-            load.run(noted, Box::pin(until)).await.map_err(bench::failed)
+            load.run(noted, Box::pin(until)).await.map_err(bench::to_cli_error)
         };
-        let faults = self.break_and_heal(&plan, args.length, interrupts, notes, stop);
-        let (load, ran) = tokio::try_join!(load, faults)?;
-        Ok(Ran { load, ..ran })
+        let faults = self.inject_and_heal(&plan, args.length, interrupts, notes, stop);
+        let (load, run_result) = tokio::try_join!(load, faults)?;
+        Ok(TortureRun { load, ..run_result })
     }
 
-    /// Carries out the plan until it is over or interrupted, ends the load, and heals everything.
-    async fn break_and_heal(
+    /// Executes the plan until it completes or is interrupted, then heals all faults and stops the
+    /// workload.
+    async fn inject_and_heal(
         &self,
-        plan: &Plan,
+        plan: &TorturePlan,
         length: Duration,
         interrupts: watch::Receiver<u32>,
-        notes: mpsc::UnboundedSender<Note>,
+        notes: mpsc::UnboundedSender<FaultNote>,
         stop: oneshot::Sender<()>,
-    ) -> Result<Ran> {
-        let began = tokio::time::Instant::now();
+    ) -> CliResult<TortureRun> {
+        let started = tokio::time::Instant::now();
         let mut faults = BTreeMap::new();
-        let say = |said: Said| {
-            eprintln!("{:>7.1} s  {}", began.elapsed().as_secs_f64(), said.text);
-            if let Some(kind) = said.kind {
+        let on_event = |event: FaultEvent| {
+            eprintln!("{:>7.1} s  {}", started.elapsed().as_secs_f64(), event.text);
+            if let Some(kind) = event.kind {
                 *faults.entry(kind).or_default() += 1;
             }
-            let kind = said.kind.map(|kind| kind.word().to_owned());
-            let _ = notes.send(Note { kind, says: said.text });
+            let kind = event.kind.map(|kind| kind.as_str().to_owned());
+            let _ = notes.send(FaultNote { kind, description: event.text });
         };
-        let mut hands = FaultRunner::new(&self.testnet, &self.launcher, say);
+        let mut runner = FaultRunner::new(&self.testnet, &self.launcher, on_event);
         let interrupted = tokio::select! { biased;
             () = interrupted(interrupts, 1) => true,
-            done = hands.carry_out(plan, length) => {
+            done = runner.run_plan(plan, length) => {
                 done?;
                 false
             }
         };
-        let lasted = began.elapsed();
-        let healed = hands.undo().await;
-        let _ = stop.send(()); // a load that has failed says so itself
+        let lasted = started.elapsed();
+        let healed = runner.undo().await;
+        let _ = stop.send(()); // a failed workload reports its own error
         healed?;
-        let ended = hands.ended();
-        Ok(Ran { load: TortureReport::default(), faults, ended, length: lasted, interrupted })
+        let ended = runner.unexpected_exits();
+        Ok(TortureRun {
+            load: TortureReport::default(),
+            faults,
+            ended,
+            length: lasted,
+            interrupted,
+        })
     }
 
-    /// Who says that it has lost something though nobody has taken its disk: a killed process loses nothing.
-    async fn unfounded(
+    /// Returns the nodes that reported data loss although no fault deleted data. Killing a process
+    /// must not lose data.
+    async fn unexpected_losses(
         &self,
         kinds: &[FaultKind],
         before: &BTreeMap<NodeId, usize>,
-    ) -> Result<Vec<NodeId>> {
-        if kinds.iter().any(|kind| kind.takes_data()) {
+    ) -> CliResult<Vec<NodeId>> {
+        if kinds.iter().any(|kind| kind.destroys_data()) {
             return Ok(Vec::new());
         }
         let after = self.losses().await?;
@@ -372,66 +402,67 @@ impl Ground {
         Ok(after.into_iter().filter(is_new).map(|(node, _)| node).collect())
     }
 
-    /// How often each node has said in its log that it has lost something.
-    async fn losses(&self) -> Result<BTreeMap<NodeId, usize>> {
+    /// Counts the data loss messages in each node's log.
+    async fn losses(&self) -> CliResult<BTreeMap<NodeId, usize>> {
         let reports = atoll_testnet::status(&self.testnet).await?;
         let count = |report: &atoll_testnet::NodeReport| {
             let log = std::fs::read(report.node.log()).unwrap_or_default();
-            let losses = String::from_utf8_lossy(&log).matches(atoll_node::LOST_WORDS).count();
+            let losses =
+                String::from_utf8_lossy(&log).matches(atoll_node::DATA_LOSS_MESSAGE).count();
             (report.node.id, losses)
         };
         Ok(reports.iter().map(count).collect())
     }
 
-    /// Ends a testnet of our own, and removes it unless somebody should look at it.
-    async fn end(&self, home: &Home, remove: bool) -> Result<()> {
-        if !self.is_own {
+    /// Stops a dedicated testnet, and deletes it if `remove` is set.
+    async fn end(&self, state_dir: &StateDir, remove: bool) -> CliResult<()> {
+        if !self.is_dedicated {
             return Ok(());
         }
         let mut quietly = |_| {};
-        atoll_testnet::down(home, &self.launcher, &self.testnet, remove, &mut quietly).await?;
+        atoll_testnet::down(state_dir, &self.launcher, &self.testnet, remove, &mut quietly).await?;
         if let Some(current) = &self.current {
-            home.set_current(current)?;
+            state_dir.set_current(current)?;
         }
         if !remove {
-            let (name, folder) = (self.testnet.name(), self.testnet.folder().display());
-            eprintln!("\nthe nodes have ended; their data and logs are kept in {folder}");
+            let (name, dir) = (self.testnet.name(), self.testnet.dir().display());
+            eprintln!("\nthe nodes are stopped; their data and logs are kept in {dir}");
             eprintln!("remove them: atoll testnet down {name} --remove");
         }
         Ok(())
     }
 }
 
-/// A name for a testnet of our own: evidence of a former run is not touched.
-fn unused(home: &Home, seed: u64) -> Result<String> {
+/// Returns a testnet name that does not collide with the testnet or history of an earlier run.
+fn unused_name(state_dir: &StateDir, seed: u64) -> CliResult<String> {
     let names = (1_u32..).map(|number| match number {
         1 => format!("torture-{seed}"),
         number => format!("torture-{seed}-{number}"),
     });
     for name in names {
-        let is_free = !home.entry(&name)?.exists();
-        if is_free && !history_of(home, &name).exists() {
+        let is_free = !state_dir.entry(&name)?.exists();
+        if is_free && !history_path(state_dir, &name).exists() {
             return Ok(name);
         }
     }
-    unreachable!("numbers do not end")
+    unreachable!("the sequence of names is unbounded")
 }
 
-fn history_of(home: &Home, name: &str) -> PathBuf {
-    home.folder().join("histories").join(format!("{name}.jsonl"))
+fn history_path(state_dir: &StateDir, name: &str) -> PathBuf {
+    state_dir.path().join("histories").join(format!("{name}.jsonl"))
 }
 
-fn default_history(home: &Home, name: &str) -> Result<PathBuf> {
-    let file = history_of(home, name);
-    let folder: &Path = file.parent().expect("it lies in a folder");
-    fs::create_dir_all(folder).map_err(|error| {
-        Failed::new(Exit::Other, format!("cannot make {}: {error}", folder.display()))
+fn default_history(state_dir: &StateDir, name: &str) -> CliResult<PathBuf> {
+    let file = history_path(state_dir, name);
+    let dir: &Path = file.parent().expect("the history path has a parent directory");
+    fs::create_dir_all(dir).map_err(|error| {
+        CliError::new(Exit::Other, format!("cannot create {}: {error}", dir.display()))
     })?;
     Ok(file)
 }
 
-/// A node may have much to read, on a machine where everything else starts, too.
-const READY_LIMIT: Duration = Duration::from_secs(60);
+/// Generous, because a node may have much data to recover while all other nodes are also starting.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Few, so that all of a ring is compared often.
+/// A small count, so that anti-entropy covers the entire ring frequently.
 const PARTITIONS: u32 = 128;

@@ -1,107 +1,121 @@
-//! `atoll testnet up`: progress on stderr, then what a person wants to know and type next.
+//! `atoll testnet up`: starts a testnet, reports progress on stderr and prints a summary with
+//! suggested commands.
 
 use std::{env, path::PathBuf, time::Duration};
 
 pub use atoll_cli::interrupt::Interrupt;
 use atoll_client::NodeId;
-use atoll_testnet::{Door, Greeting, Home, Testnet, Up, Wish};
+use atoll_testnet::{SmokeCheck, SpecOverrides, StateDir, Testnet, TestnetGateway, UpResult};
 use serde::Serialize;
 
 use super::{
     UpArgs, launcher,
-    messages::{line, ms, plural},
+    messages::{ms, plural, print_event},
     status,
 };
 use crate::{
-    exit::Result,
-    output::{self, Format, object},
+    exit::CliResult,
+    output::{self, OutputFormat, object},
     receipt,
 };
 
 /// Runs the command.
-pub async fn run(home: &Home, args: UpArgs, format: Format) -> Result<()> {
-    let wish = Wish {
-        name: args.name.or_else(|| home.meant().map(str::to_owned)),
+pub async fn run(state_dir: &StateDir, args: UpArgs, format: OutputFormat) -> CliResult<()> {
+    let overrides = SpecOverrides {
+        name: args.name.or_else(|| state_dir.selected().map(str::to_owned)),
         nodes: args.nodes,
         zones: args.zones,
         replicas: args.replicas,
         partitions: args.partitions,
         base_port: args.base_port,
-        folder: args.dir,
+        dir: args.dir,
         ephemeral: args.ephemeral,
         allow_faults: args.allow_faults,
         unverified_start: args.unverified_start,
     };
     let launcher = launcher()?;
-    // both from the beginning: between the start and the stay no Ctrl-C gets lost
-    let (during_start, during_stay) = (Interrupt::expect()?, Interrupt::expect()?);
-    let up = atoll_testnet::up(home, &launcher, &wish, during_start.comes(), &mut line).await?;
-    let door = Door::of(&up.testnet);
-    let opened = door.open(&up.testnet, &launcher, !up.was_up).await;
+    // Register both handlers up front so that no Ctrl-C is missed between the phases.
+    let (during_start, during_wait) = (Interrupt::install()?, Interrupt::install()?);
+    let up =
+        atoll_testnet::up(state_dir, &launcher, &overrides, during_start.wait(), &mut print_event)
+            .await?;
+    let gateway = TestnetGateway::for_testnet(&up.testnet);
+    let opened = gateway.open(&up.testnet, &launcher, !up.was_up).await;
     if let Err(error) = &opened {
-        output::warn(format_args!("the nodes serve, and the HTTP door did not open: {error}"));
+        output::warn(format_args!(
+            "the nodes are ready, but the HTTP gateway did not start: {error}"
+        ));
     }
-    let url = opened.is_ok().then(|| door.url());
-    let look = atoll_testnet::look(&up.testnet).await?;
+    let url = opened.is_ok().then(|| gateway.url());
+    let snapshot = atoll_testnet::snapshot(&up.testnet).await?;
     match format {
-        Format::Json => output::json(&object! {
+        OutputFormat::Json => output::json(&object! {
             schema: "atoll.testnet-up/v1",
             name: up.testnet.name(),
-            directory: up.testnet.folder(),
+            directory: up.testnet.dir(),
             profile: up.testnet.profile(),
             ?http: url,
-            nodes: status::documents(&look),
-            ?greeting: up.greeting.as_ref().map(greeting_document),
+            nodes: status::documents(&snapshot),
+            ?greeting: up.smoke_check.as_ref().map(smoke_check_document),
         }),
-        Format::Plain => print!("{}", status::table(&look, format)),
-        Format::Table => {
+        OutputFormat::Plain => print!("{}", status::table(&snapshot, format)),
+        OutputFormat::Table => {
             headline(&up);
-            print!("{}", status::table(&look, format));
-            rest_of_banner(&up, url.as_deref(), wish.ephemeral);
+            print!("{}", status::table(&snapshot, format));
+            rest_of_banner(&up, url.as_deref(), overrides.ephemeral);
         }
     }
-    if wish.ephemeral { keep(home, &up.testnet, during_stay).await } else { Ok(()) }
+    if overrides.ephemeral {
+        run_in_foreground(state_dir, &up.testnet, during_wait).await
+    } else {
+        Ok(())
+    }
 }
 
-/// Stays until Ctrl-C, or until somebody else has removed the testnet; then ends and removes it.
-async fn keep(home: &Home, testnet: &Testnet, interrupt: Interrupt) -> Result<()> {
+/// Waits for Ctrl-C, then stops and removes the testnet. Returns early if another process removes
+/// it.
+async fn run_in_foreground(
+    state_dir: &StateDir,
+    testnet: &Testnet,
+    interrupt: Interrupt,
+) -> CliResult<()> {
     let removed = async {
         while testnet.exists() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
     tokio::select! { biased;
-        () = interrupt.comes() => {}
+        () = interrupt.wait() => {}
         () = removed => return Ok(()),
     }
     eprintln!();
-    Ok(atoll_testnet::down(home, &launcher()?, testnet, true, &mut line).await?)
+    Ok(atoll_testnet::down(state_dir, &launcher()?, testnet, true, &mut print_event).await?)
 }
 
-fn headline(up: &Up) {
-    let asked = up.testnet.spec();
+fn headline(up: &UpResult) {
+    let spec = up.testnet.spec();
     let nodes = u32::try_from(up.testnet.nodes().len()).unwrap_or(u32::MAX);
-    let deed = if up.was_up { "was up already" } else { "is up" };
+    let status_text = if up.was_up { "was already up" } else { "is up" };
     println!(
-        "\n\x1b[1mtestnet {} {deed}\x1b[0m: {}, {} of each key, {}, {} partitions\n",
+        "\n\x1b[1mtestnet {} {status_text}\x1b[0m: {}, {} of each key, {}, {} partitions\n",
         up.testnet.name(),
         plural(nodes, "node", "nodes"),
-        plural(asked.replicas.into(), "copy", "copies"),
-        plural(asked.zones, "zone", "zones"),
-        asked.partitions.count(),
+        plural(spec.replicas.into(), "copy", "copies"),
+        plural(spec.zones, "zone", "zones"),
+        spec.partitions.count(),
     );
 }
 
-fn rest_of_banner(up: &Up, url: Option<&str>, ephemeral: bool) {
-    let atoll = typed();
+fn rest_of_banner(up: &UpResult, url: Option<&str>, ephemeral: bool) {
+    let atoll = invocation();
     let nodes = up.testnet.nodes();
     let node = nodes.get(1).or(nodes.first()).map_or(NodeId(1), |node| node.id);
-    println!("\ndirectory  {}", up.testnet.folder().display());
+    println!("\ndirectory  {}", up.testnet.dir().display());
     if let Some(url) = url {
         println!("http       {url}");
     }
-    if let Some(greeting) = &up.greeting {
-        let Greeting { key, value, quorum, .. } = greeting;
+    if let Some(greeting) = &up.smoke_check {
+        let SmokeCheck { key, value, quorum, .. } = greeting;
         println!("\nStored and read back just now:");
         println!("  put {key} -w {quorum}  in {}", ms(greeting.put_took));
         println!("      {}", receipt::line(&greeting.put));
@@ -112,29 +126,31 @@ fn rest_of_banner(up: &Up, url: Option<&str>, ephemeral: bool) {
     println!("  {atoll} put greeting hello");
     println!("  {atoll} get greeting -o json");
     if url.is_some() {
-        println!("  {atoll} console                # the cluster in a browser");
+        println!("  {atoll} console                # open the web console");
         println!(
-            "  eval \"$({atoll} testnet env)\"; curl -K \"$ATOLL_CURL\" $ATOLL_HTTP/v1/buckets/default/keys/greeting"
+            "  eval \"$({atoll} testnet env)\"; curl -K \"$ATOLL_CURL\" \
+                 $ATOLL_HTTP/v1/buckets/default/keys/greeting"
         );
     }
-    println!("  {atoll} testnet kill {node}   # back again: testnet start {node}");
+    println!("  {atoll} testnet kill {node}   # undo with: testnet start {node}");
     if ephemeral {
-        println!("\nCtrl-C here ends all nodes and removes the testnet.");
+        println!("\nPress Ctrl-C to stop all nodes and remove the testnet.");
     } else {
         println!("\nStop it (its data is kept):");
         println!("  {atoll} testnet down {}", up.testnet.name());
     }
 }
 
-/// What to type to run this program: `atoll` if the shell finds it, else its path, the shorter way.
-fn typed() -> String {
+/// Returns the command that runs this program: `atoll` if it is on `PATH`, otherwise its relative
+/// or absolute path.
+fn invocation() -> String {
     let Ok(program) =
         atoll_cli::program::locate("atoll").and_then(|program| program.canonicalize())
     else {
         return "atoll".into();
     };
     let in_path = env::var_os("PATH").and_then(|path| {
-        env::split_paths(&path).map(|folder| folder.join("atoll")).find(|file| file.is_file())
+        env::split_paths(&path).map(|dir| dir.join("atoll")).find(|file| file.is_file())
     });
     if in_path.and_then(|file| file.canonicalize().ok()).is_some_and(|found| found == program) {
         return "atoll".into();
@@ -146,13 +162,13 @@ fn typed() -> String {
     }
 }
 
-fn greeting_document(greeting: &Greeting) -> impl Serialize {
+fn smoke_check_document(greeting: &SmokeCheck) -> impl Serialize {
     object! {
         key: &greeting.key,
         value: &greeting.value,
-        put: receipt::of_write(&greeting.put),
+        put: receipt::for_write(&greeting.put),
         put_ms: greeting.put_took.as_secs_f64() * 1000.0,
-        get: receipt::of_read(&greeting.get),
+        get: receipt::for_read(&greeting.get),
         get_ms: greeting.get_took.as_secs_f64() * 1000.0,
     }
 }

@@ -1,11 +1,9 @@
-//! `atoll testnet watch`: the whole testnet on one screen, as it changes, and keys that break and heal it.
+//! `atoll testnet watch`: a live terminal dashboard with keys to inject and heal faults.
 //!
-//! ```text
-//!   gathering: looks, twice a second ─┐
-//!   keys ─▶ deeds: kill, pause, …  ───┼─▶ [`watch`] ─▶ [`scene`] ─▶ [`draw`] ─▶ [`screen`]
-//!   signals ──────────────────────────┘    one loop     what         where       gives the terminal back
-//! ```
-//! [`pace`] turns counts into rates, [`ring`] partitions into pixels. Only this file, [`deeds`] and [`screen`] touch the world.
+//! One loop ([`watch`]) receives status snapshots twice a second, key presses and signals. For each
+//! frame, [`scene`] builds the content, [`draw`] lays it out and [`screen`] writes it to the
+//! terminal. [`rates`] converts counters to rates, and [`ring`] converts partitions to pixels. Only
+//! this module, [`actions`] and [`screen`] perform I/O.
 
 use std::{
     env,
@@ -15,7 +13,7 @@ use std::{
 };
 
 use atoll_client::NodeId;
-use atoll_testnet::{Home, Look, Lookout, OpenError, Testnet};
+use atoll_testnet::{StateDir, Testnet, TestnetMonitor, TestnetOpenError, TestnetSnapshot};
 use clap::Args;
 use crossterm::event::EventStream;
 use futures_util::StreamExt as _;
@@ -25,173 +23,185 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::{Named, status::Tone, up::Interrupt};
+use super::{TestnetNameArg, status::StatusColor, up::Interrupt};
 use crate::{
-    exit::{Exit, Failed, Result},
-    output::Format,
+    exit::{CliError, CliResult, Exit},
+    output::OutputFormat,
 };
 
-mod deeds;
+mod actions;
 mod draw;
 mod keys;
-mod pace;
+mod rates;
 mod ring;
 mod scene;
 mod screen;
 
-use deeds::Deeds;
-use draw::{Ink, draw};
-use keys::{Deed, Step, Wish, wish};
-use pace::Past;
-use scene::Scene;
-use screen::Screen;
+use actions::RunningActions;
+use draw::{RenderMode, draw};
+use keys::{KeyAction, NodeAction, SelectionMove, action_for_event};
+use rates::SnapshotHistory;
+use scene::DashboardScene;
+use screen::RawScreen;
 
-/// Which testnet.
+/// Arguments of `testnet watch`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Keys: arrows or 1 to 9 select a node; k kills it, p pauses it or lets it go on, c cuts it off from all others,
-h heals it: starts it again, lets it go on, undoes the cut. q or Ctrl-C leaves; the testnet goes on.
+Keys: the arrow keys or 1 to 9 select a node; k kills it; p pauses or resumes it; c isolates it from
+all other nodes; h heals it (starts it, resumes it and restores its links). q or Ctrl-C quits and
+leaves the testnet running.
 
-The ring: the rim shows how partitions are (whole: all owners within reach; short: more than half; no majority;
-lost: none), the bands inside whose they are, the first owner outermost. Owners out of reach are dark.
-Each row of links says how long that node's pings to the others take; a cut in one direction shows in both.
-Requests are those that nodes have coordinated and answered in the last two seconds; unmet are those that too few
-owners answered, or not in time. A get meets an owner behind if one that was needed for the answer knew less than
-another; with r = 1 that cannot be seen.
+The ring's rim shows how many owners of each partition are reachable: full (all), partial (a
+majority), no majority, or lost (none). The inner bands show the owners, the first owner outermost.
+Unreachable owners are dark.
 
-It needs a terminal; without one: atoll testnet status --watch. NO_COLOR draws it in letters.")]
-pub struct WatchArgs {
+Each row of the link matrix shows that node's ping times. A one-way cut appears in both directions.
+
+Request rates cover the requests coordinated in the last two seconds. `unmet` counts requests that
+missed their quorum or timed out. `gets with a stale replica` counts reads in which a replica of the
+quorum was out of date, which cannot be detected with r = 1.
+
+Requires a terminal; otherwise use `atoll testnet status --watch`. Set NO_COLOR for monochrome output.")]
+pub struct TestnetWatchArgs {
     #[command(flatten)]
-    testnet: Named,
+    testnet: TestnetNameArg,
 }
 
 /// Runs the command.
-pub async fn run(args: WatchArgs, home: &Home, format: Format) -> Result<()> {
-    let is_seen = io::stdout().is_terminal() && io::stdin().is_terminal();
-    if !is_seen || format != Format::Table {
-        let what = "`watch` draws on a terminal and prints nothing";
-        return Err(Failed::refused(what).hint("atoll testnet status --watch"));
+pub async fn run(
+    args: TestnetWatchArgs,
+    state_dir: &StateDir,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let is_terminal = io::stdout().is_terminal() && io::stdin().is_terminal();
+    if !is_terminal || format != OutputFormat::Table {
+        let message = "`watch` requires a terminal and supports only table output";
+        return Err(CliError::refused(message).hint("atoll testnet status --watch"));
     }
-    let testnet = args.testnet.open(home)?;
-    let interrupt = Interrupt::expect()?;
-    let mut screen = Screen::take().map_err(failed_terminal)?;
-    let outcome = watch(&mut screen, testnet, interrupt.comes()).await;
-    drop(screen); // before anything is said of the outcome
+    let testnet = args.testnet.open(state_dir)?;
+    let interrupt = Interrupt::install()?;
+    let mut screen = RawScreen::acquire().map_err(failed_terminal)?;
+    let outcome = watch(&mut screen, testnet, interrupt.wait()).await;
+    drop(screen); // restore the terminal before an error is printed
     outcome
 }
 
-/// Draws, and does what keys ask for, until somebody leaves.
+/// Runs the draw and input loop until the user quits.
 async fn watch(
-    screen: &mut Screen,
+    screen: &mut RawScreen,
     testnet: Testnet,
     interrupted: impl Future<Output = ()>,
-) -> Result<()> {
+) -> CliResult<()> {
     let no_color = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    let ink = if no_color { Ink::Letters } else { Ink::Colours };
-    let (sender, mut looks) = mpsc::channel(1);
-    let mut gathering = JoinSet::new(); // ends with us
-    gathering.spawn(gather(testnet.clone(), sender));
+    let mode = if no_color { RenderMode::Monochrome } else { RenderMode::Colours };
+    let (sender, mut snapshots) = mpsc::channel(1);
+    let mut poller = JoinSet::new(); // aborts the task on drop
+    poller.spawn(poll_snapshots(testnet.clone(), sender));
     let mut keys = EventStream::new();
     let mut interrupted = pin!(interrupted);
-    let mut watching = Watching {
+    let mut dashboard = Dashboard {
         testnet,
-        past: Past::default(),
+        history: SnapshotHistory::default(),
         selected: None,
         message: None,
-        deeds: Deeds::default(),
+        actions: RunningActions::default(),
     };
     loop {
-        let scene = watching.scene();
-        screen.draw(|frame| draw(frame.buffer_mut(), &scene, ink)).map_err(failed_terminal)?;
+        let scene = dashboard.scene();
+        screen.draw(|frame| draw(frame.buffer_mut(), &scene, mode)).map_err(failed_terminal)?;
         tokio::select! { biased;
-            () = &mut interrupted => return Err(Failed::silent(Exit::Interrupted)),
+            () = &mut interrupted => return Err(CliError::silent(Exit::Interrupted)),
             event = keys.next() => {
                 let gone = || io::Error::from(io::ErrorKind::UnexpectedEof);
                 let event = event.ok_or_else(gone).flatten().map_err(failed_terminal)?;
-                match wish(&event) {
-                    Some(Wish::Leave) => return Ok(()),
-                    Some(Wish::Interrupt) => return Err(Failed::silent(Exit::Interrupted)),
-                    Some(Wish::Select(step)) => watching.select(step),
-                    Some(Wish::Do(deed)) => watching.begin(deed),
-                    Some(Wish::Redraw) | None => {}
+                match action_for_event(&event) {
+                    Some(KeyAction::Quit) => return Ok(()),
+                    Some(KeyAction::Interrupt) => return Err(CliError::silent(Exit::Interrupted)),
+                    Some(KeyAction::Select(step)) => dashboard.select(step),
+                    Some(KeyAction::Do(action)) => dashboard.begin(action),
+                    Some(KeyAction::Redraw) | None => {}
                 }
             }
-            told = watching.deeds.next() => watching.message = Some(told),
-            look = looks.recv() => {
-                let seen = look.expect("it looks as long as we listen")?;
-                watching.see(seen);
+            result = dashboard.actions.next() => dashboard.message = Some(result),
+            snapshot = snapshots.recv() => {
+                let sample = snapshot.expect("the poller runs while the receiver exists")?;
+                dashboard.record(sample);
             }
         }
     }
 }
 
-/// A look, and the testnet as it was then: nodes come and go.
-type Seen = (Testnet, Look);
+/// A snapshot and the testnet at that time, because the membership can change.
+type TestnetSample = (Testnet, TestnetSnapshot);
 
-/// What has been seen, and what was done about it.
-struct Watching {
+/// The state of the dashboard.
+struct Dashboard {
     testnet: Testnet,
-    past: Past,
+    history: SnapshotHistory,
     selected: Option<NodeId>,
-    message: Option<(String, Tone)>,
-    deeds: Deeds,
+    message: Option<(String, StatusColor)>,
+    actions: RunningActions,
 }
 
-impl Watching {
-    fn see(&mut self, (testnet, look): Seen) {
+impl Dashboard {
+    fn record(&mut self, (testnet, snapshot): TestnetSample) {
         self.testnet = testnet;
-        self.past.add(look);
+        self.history.add(snapshot);
     }
 
-    fn scene(&self) -> Scene {
-        Scene::of(self.testnet.name(), &self.past, self.selected, self.message.clone())
+    fn scene(&self) -> DashboardScene {
+        DashboardScene::new(self.testnet.name(), &self.history, self.selected, self.message.clone())
     }
 
     fn nodes(&self) -> Vec<NodeId> {
-        let look = self.past.latest();
-        look.map_or(Vec::new(), |look| look.reports.iter().map(|one| one.node.id).collect())
+        let snapshot = self.history.latest();
+        snapshot
+            .map_or(Vec::new(), |snapshot| snapshot.reports.iter().map(|one| one.node.id).collect())
     }
 
-    fn select(&mut self, step: Step) {
+    fn select(&mut self, step: SelectionMove) {
         let nodes = self.nodes();
-        self.selected = nodes.get(step.from(self.place(&nodes), nodes.len())).copied();
+        self.selected = nodes.get(step.apply(self.selected_index(&nodes), nodes.len())).copied();
     }
 
-    fn place(&self, nodes: &[NodeId]) -> usize {
+    fn selected_index(&self, nodes: &[NodeId]) -> usize {
         nodes.iter().position(|node| Some(*node) == self.selected).unwrap_or(0)
     }
 
-    fn begin(&mut self, deed: Deed) {
+    fn begin(&mut self, action: NodeAction) {
         let nodes = self.nodes();
-        if let Some(node) = nodes.get(self.place(&nodes)) {
-            self.message = Some(self.deeds.begin(deed, &self.testnet, *node));
+        if let Some(node) = nodes.get(self.selected_index(&nodes)) {
+            self.message = Some(self.actions.begin(action, &self.testnet, *node));
         }
     }
 }
 
-/// Looks twice a second, for as long as somebody listens and there is something to see.
-async fn gather(testnet: Testnet, looks: mpsc::Sender<Result<Seen, OpenError>>) {
-    let mut lookout = Lookout::of(testnet);
-    let mut ticks = interval(LOOK_EVERY);
+/// Takes a snapshot twice a second, until the receiver is dropped or an error occurs.
+async fn poll_snapshots(
+    testnet: Testnet,
+    snapshots: mpsc::Sender<CliResult<TestnetSample, TestnetOpenError>>,
+) {
+    let mut monitor = TestnetMonitor::new(testnet);
+    let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let look = lookout.look(LOOK_LIMIT).await;
-        let look = look.map(|look| (lookout.testnet().clone(), look));
-        let is_over = look.is_err();
-        if looks.send(look).await.is_err() || is_over {
+        let snapshot = monitor.snapshot(POLL_TIMEOUT).await;
+        let snapshot = snapshot.map(|snapshot| (monitor.testnet().clone(), snapshot));
+        let is_over = snapshot.is_err();
+        if snapshots.send(snapshot).await.is_err() || is_over {
             return;
         }
     }
 }
 
-fn failed_terminal(error: io::Error) -> Failed {
-    Failed::new(Exit::Other, format!("the terminal cannot be used: {error}"))
+fn failed_terminal(error: io::Error) -> CliError {
+    CliError::new(Exit::Other, format!("cannot use the terminal: {error}"))
         .hint("atoll testnet status --watch")
 }
 
-/// Between two looks.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Interval between snapshots.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a node may take to answer before it counts as silent; nobody wants to wait for it with the picture.
-const LOOK_LIMIT: Duration = Duration::from_secs(1);
+/// Timeout of a status request. Short, so that an unresponsive node does not stall the display.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);

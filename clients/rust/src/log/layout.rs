@@ -1,4 +1,4 @@
-//! Which offsets belong to a log.
+//! The range of valid offsets in a log.
 
 use std::ops::RangeInclusive;
 
@@ -82,7 +82,8 @@ impl Layout {
         self.gaps.iter().fold(after, skip)
     }
 
-    /// Returns up to `count` consecutive offsets that follow a position; none at the end of the log.
+    /// Returns up to `count` consecutive offsets that follow a position; none at the end of the
+    /// log.
     pub(super) fn next(&self, after: u64, count: u64) -> RangeInclusive<u64> {
         let after = self.skip_gaps(after);
         let gap = self.gaps.iter().find(|gap| gap.from > after);

@@ -1,4 +1,4 @@
-//! The trailer of a table: its block index, its filter and the segments that it needs.
+//! The trailer of a table: its block index, Bloom filter and segment usage.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,22 @@ use super::{
     checksum, is_intact,
 };
 use crate::{
-    File,
-    files::{Reader, read_checked},
-    filter::FilterWriter,
-    key::Slot,
-    log::{Position, in_log},
+    EngineFile,
+    files::{BufferedReader, read_checked},
+    filter::BloomFilterWriter,
+    key::StoredValue,
+    log::{WalPosition, wal_bytes},
 };
 
 const FOOTER_BYTES: u64 = 16;
 
-/// What is written behind the blocks.
+/// The metadata stored after the blocks.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Index {
+pub(super) struct TableIndex {
     pub blocks: Vec<IndexEntry>,
     pub filter: Bytes,
-    pub needs: BTreeMap<u32, u64>,
-    pub end: Position,
+    pub segment_usage: BTreeMap<u32, u64>,
+    pub end: WalPosition,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub(super) struct IndexEntry {
     pub rows: u16,
 }
 
-impl Index {
+impl TableIndex {
     /// Returns the trailer.
     pub fn encode(&self, table: u32) -> Vec<u8> {
         let mut bytes = postcard::to_stdvec(self).expect("plain data");
@@ -47,7 +47,7 @@ impl Index {
     }
 
     /// Reads the trailer at the end of a file; `None` if it is corrupt.
-    pub fn read(file: &dyn File, table: u32) -> Option<Index> {
+    pub fn read(file: &dyn EngineFile, table: u32) -> Option<TableIndex> {
         let footer_at = file.bytes().ok()?.checked_sub(FOOTER_BYTES)?;
         let mut length = [0; 8];
         read_checked(file, &mut length, footer_at, |_| true).ok()?;
@@ -60,28 +60,28 @@ impl Index {
 
     /// Builds the index from the blocks. Everything from the first corrupt block on becomes one
     /// block of [`UNKNOWN_LENGTH`].
-    pub fn rebuild(file: &dyn File, table: u32) -> Index {
+    pub fn rebuild(file: &dyn EngineFile, table: u32) -> TableIndex {
         /// An underestimate of the size of a typical row, for sizing the filter.
         const ROW_BYTES: u64 = 16;
-        let mut reader = Reader::of(file);
-        let mut filter = FilterWriter::for_rows(reader.bytes / ROW_BYTES);
-        let (mut index, mut offset) = (Index::default(), 0);
+        let mut reader = BufferedReader::new(file);
+        let mut filter = BloomFilterWriter::for_rows(reader.bytes / ROW_BYTES);
+        let (mut index, mut offset) = (TableIndex::default(), 0);
         while let Some(length) = reader.get(offset, LENGTH_BYTES) {
             let length = u32::from_le_bytes(length.try_into().expect("four bytes"));
             // A block exceeds its nominal size by one row at most.
             let is_plausible = (EMPTY_BLOCK_BYTES..32 * BLOCK_BYTES).contains(&(length as usize));
             let bytes = is_plausible.then(|| reader.get(offset, length as usize)).flatten();
             let Some(bytes) = bytes.filter(|bytes| is_intact(table, offset, bytes)) else { break };
-            let rows = BlockRows::of(&bytes[..bytes.len() - CHECKSUM_BYTES]);
+            let rows = BlockRows::new(&bytes[..bytes.len() - CHECKSUM_BYTES]);
             if rows.len() == 0 {
-                return Index { filter: filter.finish(), ..index };
+                return TableIndex { filter: filter.finish(), ..index };
             }
-            for (name, slot) in (0..rows.len()).map(|row| rows.row(row)) {
-                filter.add(name);
-                index.add_needs(name, &slot);
+            for (key, slot) in (0..rows.len()).map(|row| rows.row(row)) {
+                filter.add(key);
+                index.add_segment_usage(key, &slot);
             }
-            let name = |row| Bytes::copy_from_slice(rows.row(row).0);
-            let (first, last) = (name(0), Some(name(rows.len() - 1)));
+            let key_at = |row| Bytes::copy_from_slice(rows.row(row).0);
+            let (first, last) = (key_at(0), Some(key_at(rows.len() - 1)));
             index.blocks.push(IndexEntry { first, last, length, rows: rows.len() as u16 });
             offset += u64::from(length);
         }
@@ -91,9 +91,10 @@ impl Index {
         index
     }
 
-    pub fn add_needs(&mut self, name: &[u8], slot: &Slot) {
-        if let Slot::Apart(place) = slot {
-            *self.needs.entry(place.segment).or_default() += in_log(name.len(), place.length);
+    pub fn add_segment_usage(&mut self, key: &[u8], slot: &StoredValue) {
+        if let StoredValue::Separated(pointer) = slot {
+            *self.segment_usage.entry(pointer.segment).or_default() +=
+                wal_bytes(key.len(), pointer.length);
         }
     }
 }

@@ -9,12 +9,13 @@ use std::{
 };
 
 use atoll_engine::{
-    Change, Corruption, Engine, MemoryFs, Mutation, SECTOR_BYTES, Settings, newest_log,
+    Corruption, Engine, EngineMutation, EngineSettings, MemoryFs, RowChange, SECTOR_BYTES,
+    newest_log,
 };
 use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
 
-const SETTINGS: Settings = Settings {
+const SETTINGS: EngineSettings = EngineSettings {
     memtable_bytes: 6 << 10,
     segment_bytes: 8 << 10,
     has_threads: false,
@@ -25,13 +26,13 @@ const KEYS: usize = 150;
 const FILE_TYPES: [&str; 5] = ["index-", "keys-", "log-", "manifest", "table-"];
 
 /// The expected value of every key; `None` if the key is absent.
-type Model = BTreeMap<Vec<u8>, Option<Bytes>>;
+type ExpectedRows = BTreeMap<Vec<u8>, Option<Bytes>>;
 
 /// An engine, its files and its expected content.
-struct Store {
+struct TestStore {
     fs: MemoryFs,
     engine: Engine,
-    model: Model,
+    model: ExpectedRows,
     rng: SmallRng,
 }
 
@@ -56,46 +57,46 @@ fn files(fs: &MemoryFs) -> Vec<(String, usize)> {
     files.filter_map(|(name, bytes)| Some((name, used(bytes)?))).collect()
 }
 
-impl Store {
-    fn empty(seed: u64) -> Store {
+impl TestStore {
+    fn empty(seed: u64) -> TestStore {
         let fs = MemoryFs::default();
         let model = (0..KEYS).map(|number| (key(number), None)).collect();
-        Store { engine: open(&fs), fs, model, rng: SmallRng::seed_from_u64(seed) }
+        TestStore { engine: open(&fs), fs, model, rng: SmallRng::seed_from_u64(seed) }
     }
 
     /// Returns an idle store with several tables, old segments, and unflushed rows in the WAL.
-    fn filled(seed: u64) -> Store {
-        let mut store = Store::empty(seed);
+    fn filled(seed: u64) -> TestStore {
+        let mut store = TestStore::empty(seed);
         for _ in 0..8 {
             store.write(20);
-            store.rest();
+            store.run_maintenance();
         }
         store.write(3);
-        store.rest();
+        store.run_maintenance();
         store
     }
 
     /// Opens a corrupted copy of the files, as they are after a power failure of an idle store.
-    fn corrupted(&self, faults: &[(&str, Corruption)]) -> Store {
+    fn corrupted(&self, faults: &[(&str, Corruption)]) -> TestStore {
         let fs = self.fs.after_crash(0);
         faults.iter().for_each(|(name, fault)| fs.corrupt(name, fault));
-        Store { engine: open(&fs), fs, model: self.model.clone(), rng: self.rng.clone() }
+        TestStore { engine: open(&fs), fs, model: self.model.clone(), rng: self.rng.clone() }
     }
 
     /// Shuts the engine down cleanly. Only the files and the model remain usable.
-    fn closed(self) -> Store {
+    fn closed(self) -> TestStore {
         drop(self.engine);
-        Store { engine: open(&MemoryFs::default()), ..self }
+        TestStore { engine: open(&MemoryFs::default()), ..self }
     }
 
-    fn reopen(self) -> Store {
+    fn reopen(self) -> TestStore {
         drop(self.engine);
-        Store { engine: open(&self.fs), ..self }
+        TestStore { engine: open(&self.fs), ..self }
     }
 
     fn put(&mut self, key: &[u8], value: Option<Bytes>) {
         self.model.insert(key.to_vec(), value.clone());
-        self.engine.apply(vec![Change { name: key.to_vec(), value }]).expect("writable");
+        self.engine.apply(vec![RowChange { key: key.to_vec(), value }]).expect("writable");
         self.engine.sync().expect("writable");
     }
 
@@ -109,13 +110,13 @@ impl Store {
                 let value: Bytes = (0..length).map(|_| self.rng.random::<u8>()).collect();
                 let value = self.rng.random_bool(0.8).then_some(value);
                 self.model.insert(name.clone(), value.clone());
-                changes.push(Change { name, value });
+                changes.push(RowChange { key: name, value });
             }
             self.engine.apply(changes).and_then(|()| self.engine.sync()).expect("writable");
         }
     }
 
-    fn rest(&self) {
+    fn run_maintenance(&self) {
         let steps = (0..1000).take_while(|_| self.engine.maintain().expect("no failure")).count();
         assert!(steps < 1000, "maintenance does not end");
     }
@@ -189,13 +190,13 @@ impl Store {
 }
 
 /// Runs a check, and adds a description to its failure.
-fn explained(what: impl std::fmt::Debug, check: impl FnOnce()) {
-    assert!(catch_unwind(AssertUnwindSafe(check)).is_ok(), "{what:?}");
+fn with_description(description: impl std::fmt::Debug, check: impl FnOnce()) {
+    assert!(catch_unwind(AssertUnwindSafe(check)).is_ok(), "{description:?}");
 }
 
 #[test]
 fn flipped_bit_costs_at_most_one_value() {
-    let store = Store::filled(1);
+    let store = TestStore::filled(1);
     let mut damaged_rows = 0;
     for prefix in FILE_TYPES {
         assert!(files(&store.fs).iter().any(|(name, _)| name.starts_with(prefix)), "{prefix}");
@@ -204,7 +205,7 @@ fn flipped_bit_costs_at_most_one_value() {
         // The step is prime, so that it hits all fields of the records.
         for offset in (0..length).step_by(if length > 4000 { 97 } else { 23 }).chain([length - 1]) {
             let fault = (&name[..], Corruption::FlipBit { offset, bit: offset as u32 % 8 });
-            explained(&fault, || {
+            with_description(&fault, || {
                 let copy = store.corrupted(std::slice::from_ref(&fault));
                 let damaged = copy.check().len();
                 assert!(damaged <= usize::from(name.starts_with("log-")), "{damaged} rows");
@@ -218,7 +219,7 @@ fn flipped_bit_costs_at_most_one_value() {
 
 #[test]
 fn bad_sector_costs_only_the_rows_in_it() {
-    let store = Store::filled(2).closed();
+    let store = TestStore::filled(2).closed();
     for (name, length) in files(&store.fs) {
         let rows_max = match &name[..4] {
             "log-" => SECTOR_BYTES / 65 + 2,
@@ -229,7 +230,7 @@ fn bad_sector_costs_only_the_rows_in_it() {
             let (zero, garbage) =
                 (Corruption::Zero(sector(offset)), Corruption::Garbage(sector(offset)));
             for fault in [zero, garbage, Corruption::BadSector(offset)] {
-                explained((&name, &fault), || {
+                with_description((&name, &fault), || {
                     let copy = store.corrupted(&[(&name, fault.clone())]);
                     let damaged = copy.check().len();
                     assert!(damaged <= rows_max, "{damaged} rows");
@@ -242,11 +243,11 @@ fn bad_sector_costs_only_the_rows_in_it() {
 
 #[test]
 fn truncated_or_missing_file_costs_only_its_own_rows() {
-    let store = Store::filled(3).closed();
+    let store = TestStore::filled(3).closed();
     for (name, length) in files(&store.fs) {
         let cuts = [0, length / 3, length - 1].map(Corruption::Truncate);
         for fault in cuts.into_iter().chain([Corruption::Remove]) {
-            explained((&name, &fault), || {
+            with_description((&name, &fault), || {
                 let copy = store.corrupted(&[(&name, fault.clone())]);
                 let damaged = copy.check();
                 assert_eq!(copy.engine.lost(), None);
@@ -272,13 +273,13 @@ fn many_faults_never_become_silent_during_further_use() {
     let histories =
         std::env::var("ATOLL_HISTORIES").map_or(150, |it| it.parse().expect("a number"));
     for seed in 0..histories {
-        explained(format_args!("seed {seed}"), || {
-            let mut store = Store::filled(seed);
+        with_description(format_args!("seed {seed}"), || {
+            let mut store = TestStore::filled(seed);
             for _ in 0..3 {
                 store = store.reopen();
                 store.write(5);
-                store.rest();
-                // If both files of the newest segment lose their ends, only the caller can tell.
+                store.run_maintenance();
+                // If both files of the newest segment are truncated, only the caller can detect it.
                 let spared = store.newest(["keys-", "log-"][seed as usize % 2]);
                 let fs = store.fs.after_crash(seed);
                 for _ in 0..store.rng.random_range(1..8) {
@@ -296,11 +297,11 @@ fn many_faults_never_become_silent_during_further_use() {
                     };
                     fs.corrupt(name, &fault);
                 }
-                store = Store { engine: open(&fs), fs, ..store };
+                store = TestStore { engine: open(&fs), fs, ..store };
                 for _ in 0..10 {
                     match store.rng.random_range(0..8) {
                         0 | 1 => store.write(20),
-                        2 => store.rest(),
+                        2 => store.run_maintenance(),
                         3 => store.engine.reclaim(),
                         4 => store.verify(),
                         5 => store = store.reopen(),
@@ -310,7 +311,7 @@ fn many_faults_never_become_silent_during_further_use() {
                 }
                 store.resolve();
                 store.engine.reclaim();
-                store.rest();
+                store.run_maintenance();
                 store = store.reopen();
                 assert_eq!(store.check(), BTreeSet::new());
                 assert!(store.fs.files("damaged-").len() <= 4);
@@ -321,7 +322,7 @@ fn many_faults_never_become_silent_during_further_use() {
 
 #[test]
 fn flipped_bit_in_the_last_synced_batch_is_not_a_torn_write() {
-    let mut store = Store::empty(0);
+    let mut store = TestStore::empty(0);
     store.put(&key(0), Some(vec![1; 100].into()));
     store.put(&key(0), Some(vec![2; 100].into()));
     // The power fails before the engine has recorded anywhere that the last batch is synced.
@@ -333,7 +334,7 @@ fn flipped_bit_in_the_last_synced_batch_is_not_a_torn_write() {
     // After an idle moment or a clean shutdown, any fault is recognized.
     let (name, offset) = store.locate(&key(0));
     let fault = [(&name[..], Corruption::Zero(offset - 60..offset + 100))];
-    store.rest();
+    store.run_maintenance();
     assert_eq!(store.corrupted(&fault).check(), [key(0)].into());
     store.put(&key(1), Some(vec![3; 100].into()));
     let (_, offset) = store.locate(&key(1));
@@ -344,7 +345,7 @@ fn flipped_bit_in_the_last_synced_batch_is_not_a_torn_write() {
 
 #[test]
 fn unreadable_end_of_the_log_is_reported_after_a_crash() {
-    let mut store = Store::empty(0);
+    let mut store = TestStore::empty(0);
     store.put(&key(0), Some(vec![1; 100].into()));
     let copy = store.corrupted(&[(&store.newest("log-"), Corruption::BadSector(0))]);
     assert!(copy.engine.lost().is_some() && copy.check().contains(&key(0)));
@@ -352,7 +353,7 @@ fn unreadable_end_of_the_log_is_reported_after_a_crash() {
 
 #[test]
 fn gap_in_the_log_hides_older_rows_until_resolved_and_keeps_the_file() {
-    let mut store = Store::empty(0);
+    let mut store = TestStore::empty(0);
     for (number, byte) in [(0, 1), (0, 2), (1, 3)] {
         store.put(&key(number), Some(vec![byte; 100].into()));
     }
@@ -365,7 +366,7 @@ fn gap_in_the_log_hides_older_rows_until_resolved_and_keeps_the_file() {
         let damaged = store.check();
         assert!(damaged.len() == KEYS - 1 && !damaged.contains(&key(1)));
         store.engine.reclaim();
-        store.rest();
+        store.run_maintenance();
         store = store.reopen();
     }
     store.resolve();
@@ -374,7 +375,7 @@ fn gap_in_the_log_hides_older_rows_until_resolved_and_keeps_the_file() {
     assert!(store.engine.lost().is_some(), "the loss is reported until the caller writes");
     store.write(200);
     store.engine.reclaim();
-    store.rest();
+    store.run_maintenance();
     store = store.reopen();
     assert_eq!((store.engine.lost(), store.check()), (None, BTreeSet::new()));
     assert_eq!(store.fs.files("unreplayed-log-"), [(format!("unreplayed-{name}"), original)]);
@@ -382,7 +383,7 @@ fn gap_in_the_log_hides_older_rows_until_resolved_and_keeps_the_file() {
 
 #[test]
 fn store_without_manifests_is_rebuilt_and_reported() {
-    let store = Store::filled(4);
+    let store = TestStore::filled(4);
     let mut copy = store
         .corrupted(&[("manifest", Corruption::Remove), ("manifest-copy", Corruption::Truncate(9))]);
     assert!(copy.engine.lost().is_some_and(|lost| lost.contains("manifest")));
@@ -393,7 +394,7 @@ fn store_without_manifests_is_rebuilt_and_reported() {
 
 #[test]
 fn table_without_index_is_rebuilt_from_its_blocks() {
-    let store = Store::filled(5);
+    let store = TestStore::filled(5);
     let (table, index) = (store.newest("table-"), store.newest("index-"));
     let cut = Corruption::Truncate(store.fs.files(&table)[0].1.len() - 1);
     let copy = store.corrupted(&[(&table, cut), (&index, Corruption::Remove)]);
@@ -406,12 +407,12 @@ fn table_without_index_is_rebuilt_from_its_blocks() {
 fn verification_repairs_each_redundant_copy_before_the_other_one_fails() {
     for (first, second) in [("manifest-copy", "manifest"), ("index-", "table-"), ("keys-", "log-")]
     {
-        let store = Store::filled(6);
+        let store = TestStore::filled(6);
         let name = store.newest(first);
         store.fs.corrupt(&name, &Corruption::Garbage(0..1 << 20));
         store.verify();
         if first == "keys-" {
-            store.rest(); // the repair is a flush
+            store.run_maintenance(); // the repair is a flush
         }
         let other = name.replace(first, second);
         let copy = store.corrupted(&[(&other, Corruption::Zero(0..1 << 20))]);
@@ -422,7 +423,7 @@ fn verification_repairs_each_redundant_copy_before_the_other_one_fails() {
 
 #[test]
 fn verification_finds_latent_damage_within_its_budget() {
-    let mut store = Store::filled(7);
+    let mut store = TestStore::filled(7);
     store.put(&key(0), Some(vec![9; 100].into()));
     let (log, offset) = store.locate(&key(0));
     store.fs.flip(&log, offset, 0);
@@ -438,21 +439,21 @@ fn verification_finds_latent_damage_within_its_budget() {
     }
     let damage = store.engine.damage();
     assert!(calls > 10 && damage.len() == 2 && store.engine.damage_found() == 2, "{damage:?}");
-    store.rest();
+    store.run_maintenance();
     store = store.reopen();
     assert_eq!(store.engine.damage(), damage, "reports survive a restart");
     assert!(store.check().contains(&key(0)));
     // The hole keeps the segment alive, because it hides some of its rows.
     store.engine.resolve_damage(&[damage[0].id]).expect("writable");
     store.engine.reclaim();
-    store.rest();
+    store.run_maintenance();
     assert!(store.engine.get(&key(0)).is_err(), "garbage collection preserves the damage");
     assert_eq!(store.fs.files(&format!("damaged-{log}")).len(), 1);
 }
 
 #[test]
 fn verification_pass_ends_although_writes_are_faster() {
-    let mut store = Store::filled(10);
+    let mut store = TestStore::filled(10);
     let is_complete = (0..300).any(|_| {
         store.write(10);
         store.engine.verify(1000).expect("no failure").is_complete
@@ -462,7 +463,7 @@ fn verification_pass_ends_although_writes_are_faster() {
 
 #[test]
 fn corrupt_block_is_rewritten_from_the_cache() {
-    let mut store = Store::empty(0);
+    let mut store = TestStore::empty(0);
     store.put(&key(0), Some("cached".into()));
     store = store.reopen();
     store.check();
@@ -473,39 +474,39 @@ fn corrupt_block_is_rewritten_from_the_cache() {
 
 #[test]
 fn compaction_continues_past_a_hole_and_a_snapshot_keeps_reporting_it() {
-    let store = Store::filled(8);
+    let store = TestStore::filled(8);
     let mut store = store.corrupted(&[(&store.newest("table-"), Corruption::Zero(0..20))]);
     let damaged = store.check();
     assert!(!damaged.is_empty() && damaged.len() < KEYS / 5, "{}", damaged.len());
     let snapshot = store.engine.snapshot().expect("no failure");
     for _ in 0..100 {
         store.write(20);
-        store.rest();
+        store.run_maintenance();
     }
     let (tables, segments) = (store.fs.files("table-").len(), store.fs.files("log-").len());
     assert!(tables < 12 && segments < 20, "{tables} tables, {segments} segments");
     store.resolve();
-    store.rest();
+    store.run_maintenance();
     assert_eq!(store.fs.files("damaged-table-").len(), 1);
     assert!(snapshot.rows(b"", Bound::Unbounded).any(|row| row.is_err()));
 }
 
 #[test]
 fn check_detects_each_mutation() {
-    let mut store = Store::filled(9);
+    let mut store = TestStore::filled(9);
     store.put(&key(0), Some(vec![9; 100].into()));
     store.put(&key(1), Some(vec![8; 100].into()));
     let (log, offset) = store.locate(&key(0));
     for (mutation, name, fault) in [
-        (Mutation::StopReplayAtDamage, log, Corruption::FlipBit { offset, bit: 0 }),
-        (Mutation::HideDamagedBlock, store.newest("table-"), Corruption::Zero(0..20)),
+        (EngineMutation::StopReplayAtDamage, log, Corruption::FlipBit { offset, bit: 0 }),
+        (EngineMutation::HideDamagedBlock, store.newest("table-"), Corruption::Zero(0..20)),
     ] {
         store.corrupted(&[(&name, fault.clone())]).check();
         let fs = store.fs.copy();
         fs.corrupt(&name, &fault);
-        let settings = Settings { mutation: Some(mutation), ..SETTINGS };
+        let settings = EngineSettings { mutation: Some(mutation), ..SETTINGS };
         let engine = Engine::open(Arc::new(fs.clone()), settings).expect("it opens");
-        let mutated = Store { fs, engine, model: store.model.clone(), rng: store.rng.clone() };
+        let mutated = TestStore { fs, engine, model: store.model.clone(), rng: store.rng.clone() };
         assert!(catch_unwind(AssertUnwindSafe(|| mutated.check())).is_err(), "{mutation:?}");
     }
 }

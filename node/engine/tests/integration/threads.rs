@@ -1,4 +1,4 @@
-//! An engine that looks after itself while others read and write.
+//! Tests of background maintenance with concurrent reads and writes.
 
 use std::{
     ops::Bound,
@@ -6,34 +6,36 @@ use std::{
     thread,
 };
 
-use atoll_engine::{Change, Directory, Engine, Settings};
+use atoll_engine::{Engine, EngineSettings, OsDirectory, RowChange};
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
 const ROWS: usize = 250;
 const ROUNDS: u32 = 20_000;
 
-/// Each row holds the number of the round that wrote it last. No reader sees it go back, whatever is merged or moved meanwhile: some rows
-/// are written just when the segment with their last value is given back.
+/// Each row holds the number of the last round that wrote it. Readers must never see it decrease
+/// during compaction or relocation, even if a row is written while its segment is being collected.
 #[test]
 fn readers_never_see_an_older_value() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let settings = Settings {
+    let dir = tempfile::tempdir().expect("a directory");
+    let settings = EngineSettings {
         memtable_bytes: 8 << 10,
         segment_bytes: 32 << 10,
         has_threads: true,
         mutation: None,
     };
-    let open =
-        || Engine::open(Directory::at(folder.path()).expect("ours"), settings).expect("well");
+    let open = || {
+        Engine::open(OsDirectory::create_at(dir.path()).expect("the directory opens"), settings)
+            .expect("no I/O error")
+    };
     let engine = open();
-    let is_over = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
     let mut written = vec![0; ROWS];
     thread::scope(|scope| {
         for reader in 0..2 {
-            let (engine, is_over) = (&engine, &is_over);
+            let (engine, is_done) = (&engine, &is_done);
             scope.spawn(move || {
                 let mut seen = vec![0; ROWS];
-                while !is_over.load(Ordering::Relaxed) {
+                while !is_done.load(Ordering::Relaxed) {
                     let now = if reader == 0 { rounds(engine) } else { rounds_one_by_one(engine) };
                     for (row, (before, now)) in seen.iter().zip(&now).enumerate() {
                         assert!(now >= before, "row {row} went back from {before} to {now}");
@@ -49,29 +51,30 @@ fn readers_never_see_an_older_value() {
                 written[row] = number;
                 let mut value = number.to_be_bytes().to_vec();
                 value.resize([100, 4, 500][rng.random_range(0..3)], 0);
-                Change::put([0, row as u8], value)
+                RowChange::put([0, row as u8], value)
             });
-            engine.apply(changes.collect()).expect("well");
+            engine.apply(changes.collect()).expect("no I/O error");
         }
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
     });
     assert_eq!(rounds(&engine), written);
     drop(engine);
     assert_eq!(rounds(&open()), written);
 }
 
-/// The number in each row; 0 for one that is not there yet.
+/// Returns the round number in each row, or 0 for an absent row.
 fn rounds(engine: &Engine) -> Vec<u32> {
     let mut rounds = vec![0; ROWS];
     for row in engine.rows(b"", Bound::Unbounded) {
-        let (name, value) = row.expect("well");
+        let (name, value) = row.expect("no I/O error");
         rounds[usize::from(name[1])] = round(&value);
     }
     rounds
 }
 
 fn rounds_one_by_one(engine: &Engine) -> Vec<u32> {
-    let read = |row| engine.get(&[0, row as u8]).expect("well").map_or(0, |value| round(&value));
+    let read =
+        |row| engine.get(&[0, row as u8]).expect("no I/O error").map_or(0, |value| round(&value));
     (0..ROWS).map(read).collect()
 }
 
@@ -79,21 +82,26 @@ fn round(value: &[u8]) -> u32 {
     u32::from_be_bytes(*value.first_chunk().expect("a number"))
 }
 
-/// Whoever closed an engine that was giving space back waited for ever.
+/// Dropping an engine during a reclaim once hung.
 #[test]
-fn an_engine_is_closed_whatever_it_does() {
-    let settings = Settings {
+fn drop_during_reclaim_does_not_hang() {
+    let settings = EngineSettings {
         memtable_bytes: 4 << 10,
         segment_bytes: 8 << 10,
         has_threads: true,
         mutation: None,
     };
     for round in 0..50 {
-        let folder = tempfile::tempdir().expect("a directory");
-        let engine =
-            Engine::open(Directory::at(folder.path()).expect("ours"), settings).expect("new");
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = Engine::open(
+            OsDirectory::create_at(dir.path()).expect("the directory opens"),
+            settings,
+        )
+        .expect("the engine opens");
         for number in 0..100 + round {
-            engine.apply(vec![Change::put(format!("{number}"), vec![7; 100])]).expect("well");
+            engine
+                .apply(vec![RowChange::put(format!("{number}"), vec![7; 100])])
+                .expect("no I/O error");
         }
         engine.reclaim();
         drop(engine);

@@ -1,4 +1,4 @@
-//! What is known of the cluster: the same documents as those of the command line.
+//! Cluster endpoints. They return the same documents as the command line.
 
 use std::{
     sync::Arc,
@@ -7,7 +7,7 @@ use std::{
 
 use atoll_client::{Client, Kind};
 use atoll_output::{
-    buckets as documents, explain as explained, ring as rings, status::ClusterStatus,
+    buckets as documents, explain as explain_output, ring as ring_output, status::ClusterStatus,
 };
 use atoll_wire::Right;
 use axum::response::Response;
@@ -19,54 +19,54 @@ use parking_lot::Mutex;
 
 use crate::http::{
     keys::document,
-    problem::{Asked, Problem},
-    request::Request,
+    problem::{HttpProblem, RequestKind},
+    request::GatewayRequest,
 };
 
-/// How long a node may take to say how it is.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// The timeout of a request to a node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long an answer is good for others who ask the same.
-const FRESH: Duration = Duration::from_secs(1);
+/// The time for which a cluster status is reused.
+const CACHE_TTL: Duration = Duration::from_secs(1);
 
-/// Asks the nodes how they are, once for all who want to know at about the same time: however many look on, the nodes are asked
-/// once a second.
-pub(crate) struct Asking {
+/// Caches the cluster status, so that the nodes are queried at most once per second regardless of
+/// the number of callers.
+pub(crate) struct StatusCache {
     client: Arc<Client>,
-    last: Mutex<Option<(Instant, Answer)>>,
+    last: Mutex<Option<(Instant, SharedStatus)>>,
 }
 
-type Answer = Shared<BoxFuture<'static, Arc<ClusterStatus>>>;
+type SharedStatus = Shared<BoxFuture<'static, Arc<ClusterStatus>>>;
 
-impl Asking {
-    pub(crate) fn of(client: Arc<Client>) -> Self {
-        Asking { client, last: Mutex::default() }
+impl StatusCache {
+    pub(crate) fn new(client: Arc<Client>) -> Self {
+        StatusCache { client, last: Mutex::default() }
     }
 
-    /// How all nodes are, or were a moment ago.
+    /// Returns the cluster status, which may be cached.
     pub(crate) async fn status(&self) -> Arc<ClusterStatus> {
-        self.answer().await
+        self.cached_or_fetch().await
     }
 
-    fn answer(&self) -> Answer {
+    fn cached_or_fetch(&self) -> SharedStatus {
         let mut last = self.last.lock();
-        if let Some((asked, answer)) = &*last
-            && asked.elapsed() < FRESH
+        if let Some((fetched_at, pending)) = &*last
+            && fetched_at.elapsed() < CACHE_TTL
         {
-            return answer.clone();
+            return pending.clone();
         }
         let client = self.client.clone();
-        let ask = async move { Arc::new(ClusterStatus::ask(&client, ANSWER_LIMIT).await) };
-        let answer = ask.boxed().shared();
-        *last = Some((Instant::now(), answer.clone()));
-        answer
+        let fetch = async move { Arc::new(ClusterStatus::fetch(&client, NODE_TIMEOUT).await) };
+        let pending = fetch.boxed().shared();
+        *last = Some((Instant::now(), pending.clone()));
+        pending
     }
 }
 
-/// The buckets that the token may read.
-pub(crate) async fn buckets(request: &Request) -> Result<Response, Problem> {
-    let registry = request.door.client.buckets(None, ANSWER_LIMIT).await;
-    let registry = registry.map_err(|error| Problem::of(Asked::Read, &error))?;
+/// Lists the buckets that the token may read.
+pub(crate) async fn buckets(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    let registry = request.gateway.client.buckets(None, NODE_TIMEOUT).await;
+    let registry = registry.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
     let all = documents::documents(&registry, |entry| {
         let name = entry.definition.name.as_str();
         let may_read = request.grant.as_ref().is_some_and(|grant| grant.allows(Right::Read, name));
@@ -75,25 +75,25 @@ pub(crate) async fn buckets(request: &Request) -> Result<Response, Problem> {
     Ok(document(&documents::list(&all)))
 }
 
-/// What would happen to a request.
-pub(crate) async fn explain(request: &Request) -> Result<Response, Problem> {
-    let client = &request.door.client;
+/// Explains how a request for the key would be routed.
+pub(crate) async fn explain(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    let client = &request.gateway.client;
     let mut options = request.options()?;
     let is_strong = request.bucket().kind == Kind::Strong;
     if is_strong {
-        explained::for_a_strong_key(&mut options).map_err(Problem::bad_request)?;
+        explain_output::apply_strong_quorum(&mut options).map_err(HttpProblem::bad_request)?;
     }
-    let found = client.explain(&request.named.key, &options).await;
-    let found = found.map_err(|error| Problem::of(Asked::Read, &error))?;
-    Ok(document(&explained::document(&request.key(), &found, is_strong)))
+    let found = client.explain(&request.target.key, &options).await;
+    let found = found.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
+    Ok(document(&explain_output::document(&request.key(), &found, is_strong)))
 }
 
-/// How the nodes are.
-pub(crate) async fn status(request: &Request) -> Result<Response, Problem> {
-    Ok(document(&request.door.asking.status().await.document(None)))
+/// Returns the status of all nodes.
+pub(crate) async fn status(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    Ok(document(&request.gateway.status_cache.status().await.document(None)))
 }
 
-/// Who owns how much.
-pub(crate) fn ring(request: &Request) -> Response {
-    document(&rings::document(&request.door.client.view()))
+/// Returns the partition ownership of all members.
+pub(crate) fn ring(request: &GatewayRequest) -> Response {
+    document(&ring_output::document(&request.gateway.client.view()))
 }

@@ -1,10 +1,11 @@
-//! The console at `/ui/`: pages that draw what the documents of `/v1` say.
+//! The web console at `/ui/`, which visualizes the `/v1` documents.
 //!
-//! Its files lie in `../console`, are a part of the program, and need nothing from elsewhere. Anybody may have them; whoever wants to see the
-//! cluster comes in by a link that `atoll console` makes. The link is good once, and leaves a cookie that no script can read.
+//! Its static files in `../console` are embedded in the binary, have no external dependencies and
+//! are served without authentication. Access to cluster data requires a single-use login link from
+//! `atoll console`, which sets an `HttpOnly` session cookie.
 //!
-//! [`live`] tells all viewers how the cluster is; [`cut`] cuts a node off, where the nodes allow that; [`freshness`] measures how soon a read
-//! sees a write.
+//! [`live`] streams the cluster status to all viewers. [`cut`] isolates a node if fault injection
+//! is enabled. [`freshness`] measures how soon a read sees a write.
 
 pub(crate) mod cut;
 pub(crate) mod freshness;
@@ -12,7 +13,7 @@ pub(crate) mod live;
 
 use std::sync::Arc;
 
-use crate::tokens::SESSION_LASTS;
+use crate::tokens::SESSION_TTL;
 use atoll_output::{compact, object};
 use atoll_ring::NodeId;
 use atoll_wire::Right;
@@ -25,15 +26,15 @@ use axum::{
 };
 
 use crate::http::{
-    door::{Door, finished},
+    gateway::{HttpGateway, with_standard_headers},
     guard,
     keys::document,
-    problem::Problem,
+    problem::HttpProblem,
     query::Query,
-    resources::Needs,
+    resources::RequiredAccess,
 };
 
-/// A file: its name, its media type, what is in it.
+/// A static file: name, media type and content.
 type Asset = (&'static str, &'static str, &'static str);
 
 macro_rules! assets {
@@ -52,117 +53,132 @@ const FILES: &[Asset] = assets! {
         "shell.js" "theme.js" "words.js";
 };
 
-/// Nothing from elsewhere is loaded or run, and no other page may show this one.
-const POLICY: &str =
+/// Forbids loading external resources and embedding the console in other pages.
+const CONTENT_SECURITY_POLICY: &str =
     "default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
-/// What is below `/ui/`.
-pub(crate) fn routes() -> Router<Arc<Door>> {
+/// Returns the routes below `/ui/`.
+pub(crate) fn routes() -> Router<Arc<HttpGateway>> {
     let mut router = Router::new()
         .route("/", get(async || Redirect::to("/ui/")))
         .route("/ui", get(async || Redirect::to("/ui/")))
         .route("/ui/", file(&FILES[0]))
-        .route("/ui/enter", get(enter))
+        .route("/ui/enter", get(login))
         .route("/ui/events", get(events))
         .route("/ui/freshness", post(measure))
         .route("/ui/cut", delete(heal))
-        .route("/ui/cut/{node}", put(cut_off));
+        .route("/ui/cut/{node}", put(isolate));
     for asset in FILES {
         router = router.route(&format!("/ui/{}", asset.0), file(asset));
     }
     router
 }
 
-fn file((_, kind, text): &'static Asset) -> MethodRouter<Arc<Door>> {
+fn file((_, kind, text): &'static Asset) -> MethodRouter<Arc<HttpGateway>> {
     get(async || {
-        let headers = [(header::CONTENT_TYPE, *kind), (header::CONTENT_SECURITY_POLICY, POLICY)];
-        finished((headers, *text).into_response())
+        let headers = [
+            (header::CONTENT_TYPE, *kind),
+            (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        ];
+        with_standard_headers((headers, *text).into_response())
     })
 }
 
-/// Takes the link and gives the cookie for it. Whoever comes with a link that is good no more sees the page all the same: it lets him in if
-/// he has a cookie, and says how to get one if not.
-async fn enter(
-    State(door): State<Arc<Door>>,
+/// Exchanges a login link for a session cookie. An invalid link still redirects to the console,
+/// which uses an existing cookie or explains how to log in.
+async fn login(
+    State(gateway): State<Arc<HttpGateway>>,
     headers: HeaderMap,
     RawQuery(query): RawQuery,
 ) -> Response {
-    if let Err(problem) = door.hosts.check(&headers) {
-        return finished(problem.into_response());
+    if let Err(problem) = gateway.hosts.check(&headers) {
+        return with_standard_headers(problem.into_response());
     }
     let mut response = Redirect::to("/ui/").into_response();
     let link = query.as_deref().and_then(|query| query.strip_prefix("link="));
-    if let Some(session) = link.and_then(|link| door.tokens.enter(link)) {
-        let (name, lasts) = (guard::cookie_name(&headers), SESSION_LASTS.as_secs());
-        let secure = if door.https.is_some() { "; Secure" } else { "" };
-        let cookie =
-            format!("{name}={session}; Path=/; Max-Age={lasts}; HttpOnly; SameSite=Strict{secure}");
-        let cookie = HeaderValue::from_str(&cookie).expect("letters, digits and signs");
+    if let Some(session) = link.and_then(|link| gateway.tokens.redeem_link(link)) {
+        let (name, max_age) = (guard::cookie_name(&headers), SESSION_TTL.as_secs());
+        let secure = if gateway.https.is_some() { "; Secure" } else { "" };
+        let cookie = format!(
+            "{name}={session}; Path=/; Max-Age={max_age}; HttpOnly; SameSite=Strict{secure}"
+        );
+        let cookie = HeaderValue::from_str(&cookie).expect("the cookie is printable ASCII");
         response.headers_mut().insert(header::SET_COOKIE, cookie);
     }
-    finished(response)
+    with_standard_headers(response)
 }
 
-/// Lets somebody in who has a cookie or a token, and comes from our own page.
-fn admit(door: &Door, headers: &HeaderMap, needs: Needs) -> Result<(), Problem> {
-    door.hosts.check(headers)?;
-    guard::grant(&door.tokens, headers, needs, "").map(drop)
+/// Checks the host and origin of the request, and its session cookie or token.
+fn authorize(
+    gateway: &HttpGateway,
+    headers: &HeaderMap,
+    access: RequiredAccess,
+) -> Result<(), HttpProblem> {
+    gateway.hosts.check(headers)?;
+    guard::authorize(&gateway.tokens, headers, access, "").map(drop)
 }
 
-async fn events(State(door): State<Arc<Door>>, headers: HeaderMap) -> Response {
-    finished(match admit(&door, &headers, Needs::Token) {
-        Ok(()) => live::follow(door, headers).unwrap_or_else(|problem| problem.into_response()),
+async fn events(State(gateway): State<Arc<HttpGateway>>, headers: HeaderMap) -> Response {
+    with_standard_headers(match authorize(&gateway, &headers, RequiredAccess::Token) {
+        Ok(()) => live::follow(gateway, headers).unwrap_or_else(|problem| problem.into_response()),
         Err(problem) => problem.into_response(),
     })
 }
 
-async fn cut_off(
-    State(door): State<Arc<Door>>,
+async fn isolate(
+    State(gateway): State<Arc<HttpGateway>>,
     Path(node): Path<String>,
     headers: HeaderMap,
 ) -> Response {
     match node.parse() {
-        Ok(node) => change_cuts(&door, &headers, Some(node)).await,
-        Err(_) => finished(Problem::bad_request("a node is named like n3").into_response()),
+        Ok(node) => set_isolated_node(&gateway, &headers, Some(node)).await,
+        Err(_) => with_standard_headers(
+            HttpProblem::bad_request("invalid node name; expected e.g. n3").into_response(),
+        ),
     }
 }
 
-async fn heal(State(door): State<Arc<Door>>, headers: HeaderMap) -> Response {
-    change_cuts(&door, &headers, None).await
+async fn heal(State(gateway): State<Arc<HttpGateway>>, headers: HeaderMap) -> Response {
+    set_isolated_node(&gateway, &headers, None).await
 }
 
-/// Cuts this node off and no other one.
-async fn change_cuts(door: &Door, headers: &HeaderMap, node: Option<NodeId>) -> Response {
+/// Isolates `node`, if given, and reconnects any other isolated node.
+async fn set_isolated_node(
+    gateway: &HttpGateway,
+    headers: &HeaderMap,
+    node: Option<NodeId>,
+) -> Response {
     let changed = async {
-        admit(door, headers, Needs::Right(Right::Write))?;
-        cut::change(&door.client, node).await?;
-        Ok::<_, Problem>(document(&object! { cut: cut::now(&door.client).await }))
+        authorize(gateway, headers, RequiredAccess::Right(Right::Write))?;
+        cut::set_isolated(&gateway.client, node).await?;
+        Ok::<_, HttpProblem>(document(&object! { cut: cut::isolated_nodes(&gateway.client).await }))
     };
-    finished(changed.await.unwrap_or_else(|problem| problem.into_response()))
+    with_standard_headers(changed.await.unwrap_or_else(|problem| problem.into_response()))
 }
 
 /// Measures how soon a read sees a write with the levels in the query.
 async fn measure(
-    State(door): State<Arc<Door>>,
+    State(gateway): State<Arc<HttpGateway>>,
     headers: HeaderMap,
     RawQuery(query): RawQuery,
 ) -> Response {
     let measured = async {
-        admit(&door, &headers, Needs::Right(Right::Write))?;
+        authorize(&gateway, &headers, RequiredAccess::Right(Right::Write))?;
         let query = Query::parse(&query.unwrap_or_default(), &["n", "r", "w", "strict"]);
-        let quorum = query.map_err(Problem::bad_request)?.options.quorum;
-        Ok::<_, Problem>(document(&door.freshness.measure(&door.client, quorum).await?))
+        let quorum = query.map_err(HttpProblem::bad_request)?.options.quorum;
+        Ok::<_, HttpProblem>(document(&gateway.freshness.measure(&gateway.client, quorum).await?))
     };
-    finished(measured.await.unwrap_or_else(|problem| problem.into_response()))
+    with_standard_headers(measured.await.unwrap_or_else(|problem| problem.into_response()))
 }
 
-/// What a viewer hears: what is known of the cluster, in one line.
-async fn news(door: &Door) -> String {
-    let (status, cut) = tokio::join!(door.asking.status(), cut::now(&door.client));
+/// Builds the single-line status event that is sent to viewers.
+async fn status_event(gateway: &HttpGateway) -> String {
+    let (status, cut) =
+        tokio::join!(gateway.status_cache.status(), cut::isolated_nodes(&gateway.client));
     compact(&object! {
         status: status.document(None),
         moves: &status.moves,
-        // null: the nodes may not be broken on purpose
+        // null: fault injection is disabled
         cut: cut,
     })
 }
@@ -171,24 +187,23 @@ async fn news(door: &Door) -> String {
 mod tests {
     use super::*;
 
-    /// All of the console together; it is loaded as a whole.
-    const BYTES_MAX: usize = 150 << 10;
+    /// The size limit of all console files together, which the browser loads at once.
+    const TOTAL_BYTES_MAX: usize = 150 << 10;
 
-    /// It is small, needs nothing from elsewhere, and each module that is imported is there.
     #[test]
-    fn the_files_are_small_and_whole() {
+    fn assets_are_small_and_self_contained() {
         let bytes: usize = FILES.iter().map(|(_, _, text)| text.len()).sum();
-        assert!(bytes < BYTES_MAX, "{bytes} bytes");
+        assert!(bytes < TOTAL_BYTES_MAX, "{bytes} bytes");
         for (name, _, text) in FILES {
             for address in text.split("http").skip(1).filter(|rest| rest.contains("://")) {
-                let known = address.starts_with("://www.w3.org/2000/svg");
+                let is_svg_namespace = address.starts_with("://www.w3.org/2000/svg");
                 assert!(
-                    known || !address.starts_with("://") && !address.starts_with("s://"),
+                    is_svg_namespace || !address.starts_with("://") && !address.starts_with("s://"),
                     "{name}"
                 );
             }
             for import in text.split("from \"./").skip(1) {
-                let module = import.split('"').next().expect("a name");
+                let module = import.split('"').next().expect("module name");
                 assert!(FILES.iter().any(|(name, ..)| *name == module), "{name}: {module}");
             }
         }

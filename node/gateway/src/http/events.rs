@@ -1,4 +1,4 @@
-//! Following a strong key: server-sent events (HTML standard, section 9.2).
+//! Watches a strong key using server-sent events (HTML standard, section 9.2).
 //!
 //! ```text
 //!   retry: 1000
@@ -6,18 +6,18 @@
 //!   id: 7
 //!   data: {"schema":"atoll.watch/v1","key":"colour","text":"blue",…}
 //!
-//!   event: problem                  not live at the moment; it goes on by itself
+//!   event: problem                  temporary failure; the stream resumes
 //!   data: {"title":"read quorum not met",…}
 //! ```
 //!
-//! The id is the revision. A browser that has lost the connection comes back with it in `Last-Event-ID`, and misses nothing but what was
-//! replaced meanwhile. If that revision is no longer in the key's history, the stream carries a
-//! problem with the title `position lost` and then the current state.
+//! The event ID is the revision. A browser that reconnects sends it in `Last-Event-ID` and misses
+//! only the values that were overwritten in between. If that revision is no longer in the key's
+//! history, the stream carries a problem with the title `position lost` and then the current state.
 
 use std::{convert::Infallible, time::Duration};
 
 use atoll_client::{Kind, ReadReply, RequestError};
-use atoll_output::{compact, key::watched};
+use atoll_output::{compact, key::watch_event};
 use atoll_wire::{Right, limits::KEY_BYTES_MAX};
 use axum::{
     body::Body,
@@ -31,62 +31,67 @@ use tokio::{
 };
 
 use crate::http::{
-    guard::text,
-    problem::{Asked, Problem},
-    request::Request,
+    guard::header_text,
+    problem::{HttpProblem, RequestKind},
+    request::GatewayRequest,
 };
 
-/// A line that says nothing, so often: proxies end connections on which nothing comes, and a reader that is gone is noticed by it.
+/// The interval of keep-alive comments. They stop proxies from closing idle connections and detect
+/// disconnected clients.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// GET of the events of a key.
-pub(crate) async fn watch(request: Request) -> Result<Response, Problem> {
+/// Handles a GET request for the event stream of a key.
+pub(crate) async fn watch(request: GatewayRequest) -> Result<Response, HttpProblem> {
     if request.bucket().kind != Kind::Strong {
-        let detail = "only keys of strong buckets can be followed: elsewhere there is no order in which values come";
-        return Err(Problem::new(StatusCode::CONFLICT, "wrong kind", detail));
+        let detail =
+            "watch requires a strong bucket, because other buckets do not order their writes";
+        return Err(HttpProblem::new(StatusCode::CONFLICT, "wrong kind", detail));
     }
-    if !(1..=KEY_BYTES_MAX).contains(&request.named.key.len()) {
-        return Err(Problem::bad_request(format!("a key has 1 to {KEY_BYTES_MAX} bytes")));
+    if !(1..=KEY_BYTES_MAX).contains(&request.target.key.len()) {
+        return Err(HttpProblem::bad_request(format!(
+            "the key must be 1 to {KEY_BYTES_MAX} bytes long"
+        )));
     }
-    let last = text(&request.headers, &LAST_EVENT_ID)?.map(str::parse).transpose();
-    let last = last.map_err(|_| Problem::bad_request("`Last-Event-ID` is a revision"))?;
+    let last = header_text(&request.headers, &LAST_EVENT_ID)?.map(str::parse).transpose();
+    let last =
+        last.map_err(|_| HttpProblem::bad_request("`Last-Event-ID` must be a revision number"))?;
     let since = last.or(request.query.since);
-    let room = request.door.streams.clone().try_acquire_owned();
-    let room = room.map_err(|_| Problem::busy("as many streams of events are open as may be"))?;
-    // one event waits for its reader, and the next is whatever is newest then
-    let (send, receive) = mpsc::channel(1);
-    tokio::spawn(follow(request, since, send, room));
-    let events = stream::unfold(receive, |mut receive: mpsc::Receiver<String>| async move {
-        let event = receive.recv().await?;
-        Some((Ok::<_, Infallible>(event), receive))
+    let permit = request.gateway.streams.clone().try_acquire_owned();
+    let permit = permit.map_err(|_| HttpProblem::busy("too many open event streams"))?;
+    // buffer one event; a slow client then skips to the latest revision
+    let (sender, receiver) = mpsc::channel(1);
+    tokio::spawn(follow(request, since, sender, permit));
+    let events = stream::unfold(receiver, |mut receiver: mpsc::Receiver<String>| async move {
+        let event = receiver.recv().await?;
+        Some((Ok::<_, Infallible>(event), receiver))
     });
     let kind = [(header::CONTENT_TYPE, "text/event-stream")];
     Ok((kind, Body::from_stream(events)).into_response())
 }
 
-/// Sends what is new until the reader goes, the door closes, or the token is good for nothing any more.
+/// Sends updates until the client disconnects, the gateway shuts down or the token becomes invalid.
 async fn follow(
-    request: Request,
+    request: GatewayRequest,
     since: Option<u64>,
-    send: mpsc::Sender<String>,
-    _room: OwnedSemaphorePermit,
+    sender: mpsc::Sender<String>,
+    _permit: OwnedSemaphorePermit,
 ) {
-    let (door, mut closing) = (&request.door, request.door.closing.subscribe());
-    let mut watch = door.client.watch(&request.named.key, since, &request.query.options);
+    let (gateway, mut closing) = (&request.gateway, request.gateway.closing.subscribe());
+    let mut watch = gateway.client.watch(&request.target.key, since, &request.query.options);
     let mut heartbeat = interval_at(Instant::now() + HEARTBEAT, HEARTBEAT);
     let mut event = "retry: 1000\n\n".to_owned();
     loop {
-        if send.send(event).await.is_err() {
+        if sender.send(event).await.is_err() {
             return;
         }
         event = tokio::select! { biased;
-            () = send.closed() => return,
-            _ = closing.wait_for(|closes| *closes) => return,
+            () = sender.closed() => return,
+            _ = closing.wait_for(|is_closing| *is_closing) => return,
             _ = heartbeat.tick() => ":\n\n".to_owned(),
-            // given up for a heartbeat it loses nothing
-            found = watch.next() => event_of(&request, found),
+            // cancel-safe: a heartbeat does not lose an update
+            found = watch.next() => format_event(&request, found),
         };
         if request.check_right(Right::Read).is_err() {
             return;
@@ -94,14 +99,18 @@ async fn follow(
     }
 }
 
-fn event_of(request: &Request, found: Result<ReadReply, RequestError>) -> String {
+fn format_event(request: &GatewayRequest, found: Result<ReadReply, RequestError>) -> String {
     match found {
         Ok(found) => {
-            let revision = found.receipt.agreed.as_ref().map_or(0, |agreed| agreed.revision);
-            format!("id: {revision}\ndata: {}\n\n", compact(&watched(&request.key(), &found)))
+            let revision =
+                found.receipt.consensus.as_ref().map_or(0, |agreement| agreement.revision);
+            format!("id: {revision}\ndata: {}\n\n", compact(&watch_event(&request.key(), &found)))
         }
         Err(error) => {
-            format!("event: problem\ndata: {}\n\n", Problem::of(Asked::Read, &error).document())
+            format!(
+                "event: problem\ndata: {}\n\n",
+                HttpProblem::from_error(RequestKind::Read, &error).document()
+            )
         }
     }
 }

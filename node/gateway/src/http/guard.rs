@@ -1,81 +1,84 @@
-//! Who is let in: the checks before anything else is looked at.
+//! Host, origin and token checks, which run before any other request processing.
 //!
-//! A door on a loopback address can be reached by every page that a browser on this machine has open. A page of a stranger may send requests
-//! to it under the stranger's own name (DNS rebinding), so a `Host` that is not ours is refused, and so is an `Origin` that is not the door
-//! itself. And whoever comes must have a token, also from this machine.
+//! Any web page open in a local browser can reach a gateway on a loopback address, and can do so
+//! under the page's own host name (DNS rebinding). The gateway therefore rejects an unknown `Host`
+//! and any `Origin` other than its own. Local clients also need a token.
 
 use std::{net::IpAddr, sync::Arc};
 
-use crate::tokens::{Grant, Tokens};
+use crate::tokens::{TokenGrant, TokenStore};
 use atoll_transport::Https;
 use atoll_wire::Right;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, uri::Authority};
 
-use crate::http::{problem::Problem, resources::Needs};
+use crate::http::{problem::HttpProblem, resources::RequiredAccess};
 
-/// The names under which the door is asked.
-pub(crate) struct Hosts {
-    /// Besides `localhost` and the addresses of the loopback.
-    others: Vec<String>,
-    /// Its certificate names the door too.
+/// The host names that the gateway accepts.
+pub(crate) struct AllowedHosts {
+    /// Names accepted in addition to `localhost` and loopback addresses.
+    extra_hosts: Vec<String>,
+    /// The TLS certificate, whose names are also accepted.
     https: Option<Https>,
 }
 
-impl Hosts {
-    pub(crate) fn new(others: Vec<String>, https: Option<Https>) -> Self {
-        Hosts { others, https }
+impl AllowedHosts {
+    pub(crate) fn new(extra_hosts: Vec<String>, https: Option<Https>) -> Self {
+        AllowedHosts { extra_hosts, https }
     }
 
-    /// Refuses requests that are meant for somebody else, or come from the page of a stranger.
-    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        let host = text(headers, &header::HOST)?.unwrap_or_default();
+    /// Rejects requests for an unknown host and cross-origin requests.
+    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), HttpProblem> {
+        let host = header_text(headers, &header::HOST)?.unwrap_or_default();
         let authority = host.parse::<Authority>().ok();
         let name = authority.as_ref().map_or(host, Authority::host);
         let name = name.trim_start_matches('[').trim_end_matches(']');
-        if authority.is_none() || !self.has(name) {
+        if authority.is_none() || !self.is_allowed(name) {
             let detail = format!(
-                "`{host}` is no name of this door. If it should be one, start it with --host {name}"
+                "host `{host}` is not allowed; to allow it, start the gateway with --host {name}"
             );
             return Err(forbidden("foreign host", detail));
         }
-        let Some(origin) = text(headers, &header::ORIGIN)? else { return Ok(()) };
+        let Some(origin) = header_text(headers, &header::ORIGIN)? else { return Ok(()) };
         let from = origin.split_once("://").map_or(origin, |(_, authority)| authority);
         match from == host {
             true => Ok(()),
-            false => {
-                Err(forbidden("foreign origin", format!("pages of `{origin}` may not ask here")))
-            }
+            false => Err(forbidden(
+                "foreign origin",
+                format!("cross-origin requests from `{origin}` are not allowed"),
+            )),
         }
     }
 
-    fn has(&self, host: &str) -> bool {
+    fn is_allowed(&self, host: &str) -> bool {
         let address = host.parse::<IpAddr>();
         host.eq_ignore_ascii_case("localhost")
             || address.is_ok_and(|address| address.is_loopback())
-            || self.others.iter().any(|other| other.eq_ignore_ascii_case(host))
-            || self.https.as_ref().is_some_and(|https| https.names(host))
+            || self.extra_hosts.iter().any(|other| other.eq_ignore_ascii_case(host))
+            || self.https.as_ref().is_some_and(|https| https.is_valid_for(host))
     }
 }
 
-/// Finds out who asks, and whether he may. `None`: it does not matter.
-pub(crate) fn grant(
-    tokens: &Tokens,
+/// Authenticates the caller and checks the required permission. Returns `None` if the resource is
+/// public.
+pub(crate) fn authorize(
+    tokens: &TokenStore,
     headers: &HeaderMap,
-    needs: Needs,
+    access: RequiredAccess,
     bucket: &str,
-) -> Result<Option<Arc<Grant>>, Problem> {
-    let right = match needs {
-        Needs::Nothing => return Ok(None),
-        Needs::Token => None,
-        Needs::Right(right) => Some(right),
+) -> Result<Option<Arc<TokenGrant>>, HttpProblem> {
+    let right = match access {
+        RequiredAccess::Public => return Ok(None),
+        RequiredAccess::Token => None,
+        RequiredAccess::Right(right) => Some(right),
     };
-    let said = text(headers, &header::AUTHORIZATION)?;
-    let token = said
-        .and_then(|said| said.split_once(' '))
+    let header_value = header_text(headers, &header::AUTHORIZATION)?;
+    let token = header_value
+        .and_then(|header_value| header_value.split_once(' '))
         .and_then(|(scheme, token)| scheme.eq_ignore_ascii_case("bearer").then_some(token.trim()));
     let session = cookie(headers)?;
     let Some(token) = token.or(session) else {
-        let detail = "send a token: `Authorization: Bearer TOKEN`. `atoll serve token create NAME` makes one";
+        let detail = "missing `Authorization: Bearer TOKEN` header; create a token with `atoll serve \
+                 token create NAME`";
         return Err(unauthorized("no token", detail, "Bearer realm=\"atoll\""));
     };
     let grant = tokens.find(token).ok_or_else(unknown_token)?;
@@ -85,83 +88,87 @@ pub(crate) fn grant(
     Ok(Some(grant))
 }
 
-/// Checks that the token of a request that has waited is still valid and still meets its needs.
+/// Checks that the token of a request in progress is still valid and still has the required
+/// permission.
 pub(crate) fn check_again(
-    tokens: &Tokens,
-    earlier: Option<&Grant>,
-    needs: Needs,
+    tokens: &TokenStore,
+    earlier: Option<&TokenGrant>,
+    access: RequiredAccess,
     bucket: &str,
-) -> Result<(), Problem> {
+) -> Result<(), HttpProblem> {
     let Some(earlier) = earlier else { return Ok(()) };
     let grant = tokens.find_again(earlier).ok_or_else(unknown_token)?;
-    match needs {
-        Needs::Right(right) => check(&grant, right, bucket),
-        Needs::Nothing | Needs::Token => Ok(()),
+    match access {
+        RequiredAccess::Right(right) => check(&grant, right, bucket),
+        RequiredAccess::Public | RequiredAccess::Token => Ok(()),
     }
 }
 
-fn unknown_token() -> Problem {
-    let detail = "nobody has this token: it was revoked, or is over, or was never given";
+fn unknown_token() -> HttpProblem {
+    let detail = "the token is invalid, expired or revoked";
     unauthorized("unknown token", detail, "Bearer realm=\"atoll\", error=\"invalid_token\"")
 }
 
-/// The token in the cookie of the console. Browsers send it from our own pages only (`SameSite=Strict`), and [`Hosts::check`] sees to the
-/// pages of other ports, which count as the same site.
-fn cookie(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
-    let (name, said) = (cookie_name(headers), text(headers, &header::COOKIE)?);
-    let mut all = said.unwrap_or_default().split("; ").filter_map(|one| one.split_once('='));
+/// Returns the token in the console's session cookie. `SameSite=Strict` stops other sites from
+/// sending it. [`AllowedHosts::check`] rejects pages on other ports, which browsers treat as the
+/// same site.
+fn cookie(headers: &HeaderMap) -> Result<Option<&str>, HttpProblem> {
+    let (name, header_value) = (cookie_name(headers), header_text(headers, &header::COOKIE)?);
+    let mut all =
+        header_value.unwrap_or_default().split("; ").filter_map(|pair| pair.split_once('='));
     Ok(all.find(|(other, _)| *other == name).map(|(_, token)| token))
 }
 
-/// Browsers do not tell the ports of a machine apart, so that of the door is in the name.
+/// Returns the name of the session cookie. It includes the port, because browsers share cookies
+/// between the ports of a host.
 pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let port = host.and_then(|host| host.parse::<Authority>().ok()?.port_u16());
     format!("atoll-{}", port.unwrap_or(443))
 }
 
-/// Refuses what a token does not allow.
-fn check(grant: &Grant, right: Right, bucket: &str) -> Result<(), Problem> {
+/// Fails unless the token has `right` on `bucket`.
+fn check(grant: &TokenGrant, right: Right, bucket: &str) -> Result<(), HttpProblem> {
     match grant.allows(right, bucket) {
         true => Ok(()),
         false => {
-            let detail = format!("the token `{}` may not {right} `{bucket}`", grant.name);
+            let detail =
+                format!("token `{}` has no {right} permission on bucket `{bucket}`", grant.name);
             Err(forbidden("not permitted", detail))
         }
     }
 }
 
-fn forbidden(title: &'static str, detail: String) -> Problem {
-    Problem::new(StatusCode::FORBIDDEN, title, detail)
+fn forbidden(title: &'static str, detail: String) -> HttpProblem {
+    HttpProblem::new(StatusCode::FORBIDDEN, title, detail)
 }
 
-fn unauthorized(title: &'static str, detail: &str, challenge: &'static str) -> Problem {
-    let problem = Problem::new(StatusCode::UNAUTHORIZED, title, detail);
-    problem.with(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge))
+fn unauthorized(title: &'static str, detail: &str, challenge: &'static str) -> HttpProblem {
+    let problem = HttpProblem::new(StatusCode::UNAUTHORIZED, title, detail);
+    problem.with_header(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge))
 }
 
-/// The text of a header that may be there once.
-pub(crate) fn text<'a>(
+/// Returns the value of a header that may appear at most once.
+pub(crate) fn header_text<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
-) -> Result<Option<&'a str>, Problem> {
+) -> Result<Option<&'a str>, HttpProblem> {
     let mut all = headers.get_all(name).iter();
     let (first, second) = (all.next(), all.next());
     if second.is_some() {
-        return Err(Problem::bad_request(format!("the header `{name}` is there twice")));
+        return Err(HttpProblem::bad_request(format!("duplicate header `{name}`")));
     }
     let text = first.map(HeaderValue::to_str).transpose();
-    text.map_err(|_| Problem::bad_request(format!("the header `{name}` is no plain text")))
+    text.map_err(|_| HttpProblem::bad_request(format!("header `{name}` is not printable ASCII")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// What a browser, curl and a proxy send passes; what DNS rebinding and foreign pages send does not.
     #[test]
-    fn strangers_are_refused() {
-        let hosts = Hosts::new(vec!["shop.example".into()], None);
+    fn unknown_hosts_and_foreign_origins_are_rejected() {
+        let hosts = AllowedHosts::new(vec!["shop.example".into()], None);
         let check = |host: &str, origin: Option<&str>, expected: bool| {
             let mut headers = HeaderMap::new();
             headers.insert(header::HOST, host.parse().expect("a header"));
@@ -184,6 +191,9 @@ mod tests {
         check("localhost:7480", Some("http://localhost:3000"), false);
         check("localhost:7480", Some("http://evil.example"), false);
         check("localhost:7480", Some("null"), false);
-        assert!(hosts.check(&HeaderMap::new()).is_err(), "without a host it is for nobody");
+        assert!(
+            hosts.check(&HeaderMap::new()).is_err(),
+            "a request without a Host header must be rejected"
+        );
     }
 }

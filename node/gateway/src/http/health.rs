@@ -1,6 +1,6 @@
-//! Whether a request would be answered, for whoever sends requests here: a load balancer, an orchestrator.
+//! The readiness check for load balancers and orchestrators.
 //!
-//! It needs no token, so it tells counts and names of nodes, and no addresses.
+//! It requires no token, so it reveals node names and counts but no addresses.
 
 use std::collections::BTreeSet;
 
@@ -11,53 +11,58 @@ use axum::{
 };
 
 use crate::http::{
-    problem::{Asked, Problem},
-    request::Request,
+    problem::{HttpProblem, RequestKind},
+    request::GatewayRequest,
 };
 
-/// GET of `/readyz`: every partition has as many owners that serve as a request with the defaults needs. With `?node=` as that node sees
-/// it, and only if it serves itself.
-pub(crate) async fn ready(request: &Request) -> Result<Response, Problem> {
-    let wanted = request.node()?;
-    let all = request.door.asking.status().await;
-    let not_ready = |why: String| Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not ready", why);
-    let serves = |node: NodeId| {
-        let status = all.nodes.iter().find(|asked| asked.member.id == node)?.status.as_ref()?;
-        status.rising.is_empty().then_some(status)
+/// Handles `GET /readyz`, which succeeds if every partition has enough serving owners for the
+/// default quorum. With `?node=`, that node must be serving, and only the peers that it can reach
+/// count.
+pub(crate) async fn ready(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    let requested_node = request.node()?;
+    let cluster = request.gateway.status_cache.status().await;
+    let not_ready =
+        |reason: String| HttpProblem::new(StatusCode::SERVICE_UNAVAILABLE, "not ready", reason);
+    let serving_status = |node: NodeId| {
+        let status =
+            cluster.nodes.iter().find(|report| report.member.id == node)?.status.as_ref()?;
+        status.starting_reason.is_empty().then_some(status)
     };
-    let mut serving: BTreeSet<NodeId> = all
+    let mut serving: BTreeSet<NodeId> = cluster
         .nodes
         .iter()
-        .map(|asked| asked.member.id)
-        .filter(|node| serves(*node).is_some())
+        .map(|report| report.member.id)
+        .filter(|node| serving_status(*node).is_some())
         .collect();
-    if let Some(node) = wanted {
-        let Some(status) = serves(node) else {
-            return Err(not_ready(format!("{node} does not serve")));
+    if let Some(node) = requested_node {
+        let Some(status) = serving_status(node) else {
+            return Err(not_ready(format!("{node} is not serving requests")));
         };
-        if !status.unheard.is_empty() {
-            return Err(not_ready(format!("{node} is still synchronizing after its start")));
+        if !status.unconfirmed.is_empty() {
+            return Err(not_ready(format!("{node} is still synchronizing after startup")));
         }
-        let heard = |other: &NodeId| {
+        let is_reachable = |other: &NodeId| {
             *other == node || status.peers.iter().any(|peer| peer.up && NodeId(peer.node) == *other)
         };
-        serving.retain(heard);
+        serving.retain(is_reachable);
     }
-    let quorum = request.door.client.quorum(&Options::default()).await;
-    let quorum = quorum.map_err(|error| Problem::of(Asked::Read, &error))?;
+    let quorum = request.gateway.client.quorum(&Options::default()).await;
+    let quorum = quorum.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
     let needed = usize::from(quorum.r().max(quorum.w()));
-    let partitions = all.view.partitions();
-    let short = partitions.all().filter(|partition| {
-        let sets = all.view.owners(*partition).first(quorum.n()).sets();
+    let partitions = cluster.view.partitions();
+    let unavailable = partitions.all().filter(|partition| {
+        let sets = cluster.view.owners(*partition).first(quorum.n()).sets();
         sets.iter().any(|set| set.iter().filter(|owner| serving.contains(owner)).count() < needed)
     });
-    match short.count() {
-        0 => Ok("requests are answered\n".into_response()),
-        short => {
+    match unavailable.count() {
+        0 => Ok("ok\n".into_response()),
+        unavailable => {
             let count = partitions.count();
-            let why =
-                format!("{short} of {count} partitions have fewer than {needed} owners that serve");
-            Err(not_ready(why))
+            let reason = format!(
+                "{unavailable} of {count} partitions have fewer than {needed} available \
+                         owners"
+            );
+            Err(not_ready(reason))
         }
     }
 }

@@ -1,12 +1,13 @@
-//! Listing keys: a page as one document, or all of them as a stream of lines.
+//! Key listing, either one page as a JSON document or all keys as an NDJSON stream.
 //!
-//! A stream that breaks off looks like one that has ended. So its last line says which it was: `{"done":true}`, or a problem.
+//! A client cannot distinguish a truncated stream from a complete one, so the last line is always
+//! `{"done":true}` or a problem document.
 
 use atoll_client::{KeysPage, RequestError};
 use atoll_output::{
     compact,
-    key::{list, listed},
-    name::Name,
+    key::{list, list_entry},
+    name::ByteName,
     object,
 };
 use atoll_wire::{Right, limits::LIST_KEYS_MAX};
@@ -21,69 +22,77 @@ use tokio::time::{Duration, Instant};
 
 use crate::http::{
     keys::document,
-    problem::{Asked, Problem},
-    request::Request,
+    problem::{HttpProblem, RequestKind},
+    request::GatewayRequest,
 };
 
-/// Keys may lie far apart, and a page without any says only where to go on. So long it is looked for some.
-const LOOK_LIMIT: Duration = Duration::from_secs(5);
+/// The time limit for scanning until a page contains a key. Matching keys can be sparse, and an
+/// empty page carries only the next page token.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NDJSON: &str = "application/x-ndjson";
 
-/// GET of a bucket's keys.
-pub(crate) async fn keys(request: Request) -> Result<Response, Problem> {
+/// Handles a GET request for the keys of a bucket.
+pub(crate) async fn keys(request: GatewayRequest) -> Result<Response, HttpProblem> {
     if request.accepts(NDJSON) {
-        return Ok(stream_of(request));
+        return Ok(stream_keys(request));
     }
-    let began = Instant::now();
+    let started = Instant::now();
     let (mut page, mut scanned) = (request.query.page.clone(), 0);
     loop {
-        let found = next(&request, page.as_ref()).await;
-        let found = found.map_err(|error| Problem::of(Asked::Read, &error))?;
+        let found = next_page(&request, page.as_ref()).await;
+        let found = found.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
         scanned += u64::from(found.scanned);
-        if !found.keys.is_empty() || found.next.is_none() || began.elapsed() >= LOOK_LIMIT {
-            let prefix = Name::from(&request.query.prefix);
-            let bucket = &request.named.bucket;
+        if !found.keys.is_empty() || found.next.is_none() || started.elapsed() >= SCAN_TIMEOUT {
+            let prefix = ByteName::from(&request.query.prefix);
+            let bucket = &request.target.bucket;
             return Ok(document(&list(bucket, &prefix, &found.keys, scanned, &found)));
         }
         page = found.next;
     }
 }
 
-async fn next(request: &Request, page: Option<&Bytes>) -> Result<KeysPage, RequestError> {
+async fn next_page(
+    request: &GatewayRequest,
+    page: Option<&Bytes>,
+) -> Result<KeysPage, RequestError> {
     let limit = request.query.limit.unwrap_or(LIST_KEYS_MAX);
-    request.door.client.keys(&request.query.prefix, page, limit, &request.query.options).await
+    request.gateway.client.keys(&request.query.prefix, page, limit, &request.query.options).await
 }
 
-/// What is still to be sent.
-enum Left {
+/// The position of a streamed listing.
+enum ListCursor {
     From(Option<Bytes>),
-    Nothing,
+    Done,
 }
 
-/// A page after the other, each when the one before was taken.
-fn stream_of(request: Request) -> Response {
-    let first = Left::From(request.query.page.clone());
-    let lines = stream::unfold((request, first), |(request, left)| async move {
-        let Left::From(page) = left else { return None };
-        let (text, left) = match next(&request, page.as_ref()).await {
-            _ if *request.door.closing.borrow() => {
-                (Problem::busy("the door closes").document() + "\n", Left::Nothing)
+/// Streams all keys, fetching each page after the client has consumed the previous one.
+fn stream_keys(request: GatewayRequest) -> Response {
+    let first = ListCursor::From(request.query.page.clone());
+    let lines = stream::unfold((request, first), |(request, cursor)| async move {
+        let ListCursor::From(page) = cursor else { return None };
+        let (text, cursor) = match next_page(&request, page.as_ref()).await {
+            _ if *request.gateway.closing.borrow() => (
+                HttpProblem::busy("the gateway is shutting down").document() + "\n",
+                ListCursor::Done,
+            ),
+            _ if let Err(denied) = request.check_right(Right::Read) => {
+                (denied.document() + "\n", ListCursor::Done)
             }
-            _ if let Err(refusal) = request.check_right(Right::Read) => {
-                (refusal.document() + "\n", Left::Nothing)
-            }
-            Err(error) => (Problem::of(Asked::Read, &error).document() + "\n", Left::Nothing),
+            Err(error) => (
+                HttpProblem::from_error(RequestKind::Read, &error).document() + "\n",
+                ListCursor::Done,
+            ),
             Ok(found) => {
-                let keys = found.keys.iter().map(|key| compact(&listed(key)) + "\n");
+                let keys = found.keys.iter().map(|key| compact(&list_entry(key)) + "\n");
                 let keys: String = keys.collect();
                 match found.next {
-                    Some(next) => (keys, Left::From(Some(next))),
-                    None => (keys + &compact(&object! { done: true }) + "\n", Left::Nothing),
+                    Some(next) => (keys, ListCursor::From(Some(next))),
+                    None => (keys + &compact(&object! { done: true }) + "\n", ListCursor::Done),
                 }
             }
         };
-        Some((Ok::<_, std::convert::Infallible>(text), (request, left)))
+        Some((Ok::<_, std::convert::Infallible>(text), (request, cursor)))
     });
     ([(header::CONTENT_TYPE, NDJSON)], Body::from_stream(lines)).into_response()
 }

@@ -1,223 +1,247 @@
-//! Metrics of the nodes, in the text format of Prometheus.
+//! Node metrics in the Prometheus text format.
 //!
-//! [`METRICS`] is the table of all of them. The nodes know nothing of Prometheus: what they say of themselves ([`NodeStatus`]) is turned into
-//! samples here. No label is a key, a bucket or an id: there could be millions of those.
+//! [`METRICS`] lists all metrics. The nodes do not implement the Prometheus protocol; the gateway
+//! converts their [`NodeStatus`] into samples. Keys, buckets and IDs are never used as labels,
+//! which keeps the cardinality bounded.
 //!
-//! A scrape brings all nodes, told apart by the label `node`; with `?node=n3` it is that one alone, and fails if it is silent. Who scrapes each
-//! node by itself finds them in `/targets`.
+//! A scrape returns all nodes, distinguished by the `node` label. With `?node=n3` it returns only
+//! that node, and fails if the node is unreachable. `/targets` provides service discovery for
+//! per-node scraping.
 
 use std::{fmt::Display, time::Duration};
 
 use atoll_client::{NodeId, NodeStatus};
 use atoll_output::{object, status::ClusterStatus};
 use atoll_ring::Partition;
-use atoll_wire::Times;
+use atoll_wire::SparseHistogram;
 use axum::{
     http::{StatusCode, header},
     response::{IntoResponse as _, Response},
 };
 
-use crate::http::{keys::document, problem::Problem, request::Request};
+use crate::http::{keys::document, problem::HttpProblem, request::GatewayRequest};
 
-/// A metric: its name, what it says, and what a node's status makes of it.
+/// A metric: its name, type and help text, and the function that extracts its samples.
 struct Metric {
     name: &'static str,
-    kind: Kind,
+    kind: MetricType,
     help: &'static str,
-    read: fn(&Known, &mut Samples),
+    read: fn(&MetricSource, &mut Samples),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum MetricType {
     Counter,
     Gauge,
     Histogram,
 }
 
-/// What is known of a node.
-struct Known<'a> {
+/// The data from which a node's metrics are computed.
+struct MetricSource<'a> {
     status: &'a NodeStatus,
-    all: &'a ClusterStatus,
+    cluster: &'a ClusterStatus,
 }
 
 const METRICS: &[Metric] = &[
-    gauge("atoll_build_info", "The version of the node; always 1.", |it, out| {
+    gauge("atoll_build_info", "Version of the node; the value is always 1.", |it, out| {
         out.add(&[("version", &it.status.version)], 1);
     }),
-    counter("atoll_requests_total", "Requests that the node has coordinated.", |it, out| {
+    counter("atoll_requests_total", "Requests coordinated by the node.", |it, out| {
         out.add(&[("op", "write")], it.status.writes);
         out.add(&[("op", "read")], it.status.reads);
     }),
     counter(
         "atoll_requests_unmet_total",
-        "Requests that too few owners answered, or not in time.",
-        |it, out| out.one(it.status.unmet),
+        "Requests that missed their quorum or timed out.",
+        |it, out| out.add_unlabeled(it.status.unmet),
     ),
     Metric {
         name: "atoll_request_duration_seconds",
-        kind: Kind::Histogram,
-        help: "From the arrival of a request at its coordinator to the answer, if it was answered as asked.",
+        kind: MetricType::Histogram,
+        help: "Coordinator latency of successful requests.",
         read: |it, out| {
-            out.times("write", &it.status.write_times);
-            out.times("read", &it.status.read_times);
+            out.histogram("write", &it.status.write_times);
+            out.histogram("read", &it.status.read_times);
         },
     },
     counter(
         "atoll_reads_behind_total",
-        "Reads in which an owner answered with less than was found.",
-        |it, out| out.one(it.status.reads_behind),
+        "Reads in which an owner returned stale data.",
+        |it, out| out.add_unlabeled(it.status.reads_behind),
     ),
     counter(
         "atoll_hedges_total",
-        "Questions put to one owner more because another was slower than usual.",
-        |it, out| out.one(it.status.hedges),
+        "Hedged (speculative) requests sent because an owner was slow.",
+        |it, out| out.add_unlabeled(it.status.hedges),
     ),
-    counter("atoll_repaired_keys_total", "Keys that were different and are mended.", |it, out| {
-        out.add(&[("by", "read")], it.status.repaired);
-        out.add(&[("by", "comparison")], it.status.exchanged);
-    }),
+    counter(
+        "atoll_repaired_keys_total",
+        "Keys repaired by read repair or anti-entropy.",
+        |it, out| {
+            out.add(&[("by", "read")], it.status.repaired);
+            out.add(&[("by", "comparison")], it.status.exchanged);
+        },
+    ),
     gauge(
         "atoll_compared_age_seconds",
-        "Since every partition was known to be equal with another owner; absent while it never was.",
+        "Time since every partition was last in sync with another owner; absent if that has \
+             not happened yet.",
         |it, out| {
             if it.status.compared_ms_ago != u64::MAX {
-                out.one(seconds(it.status.compared_ms_ago));
+                out.add_unlabeled(seconds(it.status.compared_ms_ago));
             }
         },
     ),
-    gauge("atoll_peer_up", "Whether the node hears another one.", |it, out| {
+    gauge("atoll_peer_up", "Whether the node can reach the peer.", |it, out| {
         for peer in &it.status.peers {
             out.add(&[("peer", &NodeId(peer.node).to_string())], u8::from(peer.up));
         }
     }),
-    gauge(
-        "atoll_peer_round_trip_seconds",
-        "The smoothed round trip to another node.",
-        |it, out| {
-            for peer in it.status.peers.iter().filter(|peer| peer.round_trip_micros > 0) {
-                let seconds = f64::from(peer.round_trip_micros) / 1e6;
-                out.add(&[("peer", &NodeId(peer.node).to_string())], seconds);
-            }
-        },
-    ),
-    gauge("atoll_hints", "Writes kept for an owner that was out of reach.", |it, out| {
+    gauge("atoll_peer_round_trip_seconds", "Smoothed round-trip time to the peer.", |it, out| {
+        for peer in it.status.peers.iter().filter(|peer| peer.round_trip_micros > 0) {
+            let seconds = f64::from(peer.round_trip_micros) / 1e6;
+            out.add(&[("peer", &NodeId(peer.node).to_string())], seconds);
+        }
+    }),
+    gauge("atoll_hints", "Hints stored for the peer.", |it, out| {
         for peer in &it.status.peers {
             out.add(&[("peer", &NodeId(peer.node).to_string())], peer.hints);
         }
     }),
-    gauge("atoll_hint_bytes", "Bytes of all hints.", |it, out| out.one(it.status.hint_bytes)),
+    gauge("atoll_hint_bytes", "Total size of stored hints.", |it, out| {
+        out.add_unlabeled(it.status.hint_bytes)
+    }),
     counter(
         "atoll_hints_refused_total",
-        "Hints that could not be kept because of a bound.",
-        |it, out| out.one(it.status.hints_refused),
+        "Hints rejected because a limit was reached.",
+        |it, out| out.add_unlabeled(it.status.hints_refused),
     ),
-    gauge("atoll_keys", "Keys on the node, deleted ones included; an estimate.", |it, out| {
-        out.one(it.status.keys);
-    }),
-    gauge("atoll_tombstones", "Keys that are deleted and remembered as such.", |it, out| {
-        out.one(it.status.tombstones);
-    }),
-    counter("atoll_tombstones_collected_total", "Tombstones that were removed.", |it, out| {
-        out.one(it.status.collected);
-    }),
     gauge(
-        "atoll_collection_lag_seconds",
-        "How long the oldest tombstones have waited.",
+        "atoll_keys",
+        "Estimated number of keys on the node, including tombstones.",
         |it, out| {
-            out.one(it.status.collection_lag_ms / 1000);
+            out.add_unlabeled(it.status.keys);
         },
     ),
-    gauge("atoll_disk_bytes", "Bytes that the node has on its disk.", |it, out| {
-        out.one(it.status.disk_bytes);
+    gauge("atoll_tombstones", "Tombstones stored on the node.", |it, out| {
+        out.add_unlabeled(it.status.tombstones);
     }),
-    gauge("atoll_disk_free_bytes", "Bytes that are free on that disk.", |it, out| {
-        out.one(it.status.free_bytes);
-    }),
-    counter("atoll_corrupt_records_total", "Damaged records that the node has met.", |it, out| {
-        out.one(it.status.corrupt_records);
-    }),
-    gauge(
-        "atoll_partitions_in_doubt",
-        "Partitions of which the node's answers do not count until it is compared with the others.",
-        |it, out| out.one(it.status.partitions_in_doubt),
+    counter(
+        "atoll_tombstones_collected_total",
+        "Tombstones removed by garbage collection.",
+        |it, out| {
+            out.add_unlabeled(it.status.collected);
+        },
     ),
     gauge(
-        "atoll_keys_in_doubt",
-        "Keys of which the node's answers do not count because its record was damaged.",
-        |it, out| out.one(it.status.keys_in_doubt),
+        "atoll_gc_lag_seconds",
+        "Age of the oldest tombstones awaiting garbage collection.",
+        |it, out| {
+            out.add_unlabeled(it.status.gc_lag_ms / 1000);
+        },
+    ),
+    gauge("atoll_disk_bytes", "Disk space used by the node.", |it, out| {
+        out.add_unlabeled(it.status.disk_bytes);
+    }),
+    gauge("atoll_disk_free_bytes", "Free space on the node's disk.", |it, out| {
+        out.add_unlabeled(it.status.free_bytes);
+    }),
+    counter("atoll_corrupt_records_total", "Corrupt records detected by the node.", |it, out| {
+        out.add_unlabeled(it.status.corrupt_records);
+    }),
+    gauge(
+        "atoll_unverified_partitions",
+        "Partitions for which the node does not count toward quorums until they are repaired.",
+        |it, out| out.add_unlabeled(it.status.unverified_partitions),
+    ),
+    gauge(
+        "atoll_unverified_keys",
+        "Keys for which the node does not count toward quorums because their records were \
+             corrupt.",
+        |it, out| out.add_unlabeled(it.status.unverified_keys),
     ),
     gauge(
         "atoll_quarantined_ranges",
-        "Key ranges that are quarantined on the node because stored data was damaged.",
-        |it, out| out.one(it.status.quarantined_ranges),
+        "Key ranges quarantined on the node because of data corruption.",
+        |it, out| out.add_unlabeled(it.status.quarantined_ranges),
     ),
     gauge("atoll_serving", "Whether the node serves requests.", |it, out| {
-        out.one(u8::from(it.status.rising.is_empty()));
+        out.add_unlabeled(u8::from(it.status.starting_reason.is_empty()));
     }),
-    gauge("atoll_writable", "Whether the node takes writes.", |it, out| {
-        out.one(u8::from(it.status.read_only.is_empty()));
+    gauge("atoll_writable", "Whether the node accepts writes.", |it, out| {
+        out.add_unlabeled(u8::from(it.status.read_only.is_empty()));
     }),
     gauge("atoll_ring_epoch", "The epoch of the node's view of the ring.", |it, out| {
-        out.one(it.status.epoch);
+        out.add_unlabeled(it.status.epoch);
     }),
-    gauge("atoll_moves", "Partitions that are moving, as the door knows it.", |it, out| {
-        out.one(it.all.view.moves().len());
+    gauge("atoll_moves", "Partitions being moved, according to the gateway's view.", |it, out| {
+        out.add_unlabeled(it.cluster.view.moves().len());
     }),
     gauge(
         "atoll_partitions_without_majority",
-        "Partitions of which no majority of the owners serves, as the door knows it.",
-        |it, out| out.one(without_majority(it.all)),
+        "Partitions without a serving majority of owners, according to the gateway's view.",
+        |it, out| out.add_unlabeled(without_majority(it.cluster)),
     ),
     gauge(
         "atoll_clock_offset_seconds",
-        "By how much the node's clock is ahead of the middle of all.",
+        "Offset of the node's clock from the cluster median; positive means ahead.",
         |it, out| {
             let ahead = seconds(it.status.clock_ahead_ms.unsigned_abs());
-            out.one(if it.status.clock_ahead_ms < 0 { -ahead } else { ahead });
+            out.add_unlabeled(if it.status.clock_ahead_ms < 0 { -ahead } else { ahead });
         },
     ),
     gauge(
         "atoll_certificate_expiry_timestamp_seconds",
-        "When the node's certificate ends, in seconds since 1970.",
+        "Expiry time of the node's certificate as a Unix timestamp.",
         |it, out| {
             if it.status.certificate_expires_ms > 0 {
-                out.one(seconds(it.status.certificate_expires_ms));
+                out.add_unlabeled(seconds(it.status.certificate_expires_ms));
             }
         },
     ),
     gauge("process_resident_memory_bytes", "Resident memory of the node's process.", |it, out| {
-        out.one(it.status.resident_bytes);
+        out.add_unlabeled(it.status.resident_bytes);
     }),
-    counter("process_cpu_seconds_total", "Processor time of the node's process.", |it, out| {
-        out.one(Duration::from_micros(it.status.cpu_micros).as_secs_f64());
+    counter("process_cpu_seconds_total", "CPU time used by the node's process.", |it, out| {
+        out.add_unlabeled(Duration::from_micros(it.status.cpu_micros).as_secs_f64());
     }),
 ];
 
-const fn gauge(name: &'static str, help: &'static str, read: fn(&Known, &mut Samples)) -> Metric {
-    Metric { name, kind: Kind::Gauge, help, read }
+const fn gauge(
+    name: &'static str,
+    help: &'static str,
+    read: fn(&MetricSource, &mut Samples),
+) -> Metric {
+    Metric { name, kind: MetricType::Gauge, help, read }
 }
 
-const fn counter(name: &'static str, help: &'static str, read: fn(&Known, &mut Samples)) -> Metric {
-    Metric { name, kind: Kind::Counter, help, read }
+const fn counter(
+    name: &'static str,
+    help: &'static str,
+    read: fn(&MetricSource, &mut Samples),
+) -> Metric {
+    Metric { name, kind: MetricType::Counter, help, read }
 }
 
-fn without_majority(all: &ClusterStatus) -> usize {
+fn without_majority(cluster: &ClusterStatus) -> usize {
     let serves = |owner: &&NodeId| {
-        let asked = all.nodes.iter().find(|asked| asked.member.id == **owner);
-        asked.and_then(|asked| asked.status.as_ref()).is_some_and(|status| status.rising.is_empty())
+        let report = cluster.nodes.iter().find(|report| report.member.id == **owner);
+        report
+            .and_then(|report| report.status.as_ref())
+            .is_some_and(|status| status.starting_reason.is_empty())
     };
-    let is_short = |partition: &Partition| {
-        let sets = all.view.owners(*partition).sets();
+    let lacks_majority = |partition: &Partition| {
+        let sets = cluster.view.owners(*partition).sets();
         sets.iter().any(|set| 2 * set.iter().filter(serves).count() <= set.len())
     };
-    all.view.partitions().all().filter(is_short).count()
+    cluster.view.partitions().all().filter(lacks_majority).count()
 }
 
 fn seconds(ms: u64) -> f64 {
     Duration::from_millis(ms).as_secs_f64()
 }
 
-/// The lines of one metric.
+/// The sample lines of one metric for one node.
 struct Samples {
     name: &'static str,
     node: String,
@@ -225,7 +249,7 @@ struct Samples {
 }
 
 impl Samples {
-    fn one(&mut self, value: impl Display) {
+    fn add_unlabeled(&mut self, value: impl Display) {
         self.add(&[], value);
     }
 
@@ -242,66 +266,73 @@ impl Samples {
         self.lines += &format!("}} {value}\n");
     }
 
-    /// A histogram whose edges are each twice the last, from 2 µs. There is no sum: nodes count, and do not add up.
-    fn times(&mut self, op: &str, times: &Times) {
-        for octave in 1..=EDGES {
-            let edge = Duration::from_micros(1 << octave);
-            let within =
-                times.buckets().filter(|(_, to, _)| *to <= edge).map(|(_, _, count)| count);
-            let le = edge.as_secs_f64().to_string();
+    /// Adds a histogram whose bucket bounds double, starting at 2 µs. It has no `_sum`, because
+    /// nodes record only counts.
+    fn histogram(&mut self, op: &str, histogram: &SparseHistogram) {
+        for octave in 1..=EXPORTED_BUCKETS {
+            let upper_bound = Duration::from_micros(1 << octave);
+            let within = histogram
+                .buckets()
+                .filter(|(_, to, _)| *to <= upper_bound)
+                .map(|(_, _, count)| count);
+            let le = upper_bound.as_secs_f64().to_string();
             self.line("_bucket", &[("op", op), ("le", &le)], within.sum::<u64>());
         }
-        self.line("_bucket", &[("op", op), ("le", "+Inf")], times.total());
-        self.line("_count", &[("op", op)], times.total());
+        self.line("_bucket", &[("op", op), ("le", "+Inf")], histogram.total());
+        self.line("_count", &[("op", op)], histogram.total());
     }
 }
 
-/// The last edge is 67 s; no request takes longer.
-const EDGES: u32 = 26;
+/// The last bound is 67 s, which exceeds the longest request timeout.
+const EXPORTED_BUCKETS: u32 = 26;
 
-/// GET of `/metrics`.
-pub(crate) async fn scrape(request: &Request) -> Result<Response, Problem> {
-    let wanted = request.node()?;
-    let all = request.door.asking.status().await;
-    if let Some(node) = wanted
-        && !all.nodes.iter().any(|asked| asked.member.id == node && asked.status.is_some())
+/// Handles `GET /metrics`.
+pub(crate) async fn scrape(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    let requested_node = request.node()?;
+    let cluster = request.gateway.status_cache.status().await;
+    if let Some(node) = requested_node
+        && !cluster.nodes.iter().any(|report| report.member.id == node && report.status.is_some())
     {
-        let detail = format!("{node} does not answer");
-        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "silent", detail));
+        let detail = format!("{node} is not responding");
+        return Err(HttpProblem::new(StatusCode::SERVICE_UNAVAILABLE, "node unreachable", detail));
     }
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    Ok((kind, text(&all, wanted)).into_response())
+    Ok((kind, text(&cluster, requested_node)).into_response())
 }
 
-/// All metrics of all nodes that answer, or of one.
-fn text(all: &ClusterStatus, wanted: Option<NodeId>) -> String {
-    let nodes = all.nodes.iter().filter(|asked| wanted.is_none_or(|node| asked.member.id == node));
-    let up = nodes.clone().map(|asked| {
-        format!("atoll_up{{node=\"{}\"}} {}\n", asked.member.id, u8::from(asked.status.is_some()))
+/// Renders the metrics of all responding nodes, or only those of `requested_node`.
+fn text(cluster: &ClusterStatus, requested_node: Option<NodeId>) -> String {
+    let nodes = cluster
+        .nodes
+        .iter()
+        .filter(|report| requested_node.is_none_or(|node| report.member.id == node));
+    let up = nodes.clone().map(|report| {
+        format!("atoll_up{{node=\"{}\"}} {}\n", report.member.id, u8::from(report.status.is_some()))
     });
-    let mut text = "# HELP atoll_up Whether the node answers.\n# TYPE atoll_up gauge\n".to_owned();
+    let mut text =
+        "# HELP atoll_up Whether the node is reachable.\n# TYPE atoll_up gauge\n".to_owned();
     text.extend(up);
     for Metric { name, kind, help, read } in METRICS {
         let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
+            MetricType::Counter => "counter",
+            MetricType::Gauge => "gauge",
+            MetricType::Histogram => "histogram",
         };
         text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
-        for status in nodes.clone().filter_map(|asked| asked.status.as_ref()) {
+        for status in nodes.clone().filter_map(|report| report.status.as_ref()) {
             let node = NodeId(status.node).to_string();
             let mut samples = Samples { name, node, lines: String::new() };
-            read(&Known { status, all }, &mut samples);
+            read(&MetricSource { status, cluster }, &mut samples);
             text += &samples.lines;
         }
     }
     text
 }
 
-/// GET of `/targets`: this door once for each node.
-pub(crate) fn targets(request: &Request) -> Response {
+/// Handles `GET /targets`: returns one scrape target per node, each pointing to this gateway.
+pub(crate) fn targets(request: &GatewayRequest) -> Response {
     let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let members = request.door.client.view();
+    let members = request.gateway.client.view();
     let targets = members.members().iter().map(|member| {
         object! {
             targets: [host.unwrap_or_default()],
@@ -315,7 +346,7 @@ pub(crate) fn targets(request: &Request) -> Response {
 mod tests {
     use std::collections::BTreeSet;
 
-    use atoll_wire::times::{TIMES_BUCKETS, bucket};
+    use atoll_wire::histogram::{HISTOGRAM_BUCKETS, bucket};
 
     use super::*;
 
@@ -323,30 +354,29 @@ mod tests {
         Samples { name: "atoll_x", node: "n1".into(), lines: String::new() }
     }
 
-    /// The conventions of Prometheus, which `promtool check metrics` holds against a scrape.
+    /// These are the conventions that `promtool check metrics` enforces.
     #[test]
-    fn names_are_as_prometheus_wants_them() {
+    fn metric_names_follow_prometheus_conventions() {
         let mut seen = BTreeSet::new();
         for Metric { name, kind, help, .. } in METRICS {
-            assert!(seen.insert(name), "{name} is there twice");
-            assert_eq!(name.ends_with("_total"), *kind == Kind::Counter, "{name}");
+            assert!(seen.insert(name), "duplicate metric {name}");
+            assert_eq!(name.ends_with("_total"), *kind == MetricType::Counter, "{name}");
             assert!(help.ends_with('.') && !help.contains('\n'), "{name}: {help}");
             assert!(!["_ms", "_micros", "_count", "_sum"].iter().any(|end| name.ends_with(end)));
         }
     }
 
-    /// Each bucket has all that were no longer than its edge; the last has all.
     #[test]
-    fn a_histogram_adds_up() {
-        let mut counts = [0; TIMES_BUCKETS];
+    fn histogram_buckets_are_cumulative() {
+        let mut counts = [0; HISTOGRAM_BUCKETS];
         for micros in [1, 3, 1000, 90_000_000] {
             counts[bucket(Duration::from_micros(micros))] += 1;
         }
         let mut samples = samples();
-        samples.times("read", &Times::of(counts));
+        samples.histogram("read", &SparseHistogram::from_counts(counts));
         let at = |le: &str| {
-            let begin = format!("atoll_x_bucket{{node=\"n1\",op=\"read\",le=\"{le}\"}} ");
-            let line = samples.lines.lines().find_map(|line| line.strip_prefix(&begin));
+            let prefix = format!("atoll_x_bucket{{node=\"n1\",op=\"read\",le=\"{le}\"}} ");
+            let line = samples.lines.lines().find_map(|line| line.strip_prefix(&prefix));
             line.unwrap_or_else(|| panic!("no {le} in {}", samples.lines)).parse::<u64>().unwrap()
         };
         assert_eq!([at("0.000002"), at("0.000004"), at("0.000512"), at("0.001024")], [1, 2, 2, 3]);
@@ -354,7 +384,7 @@ mod tests {
         assert!(samples.lines.ends_with("atoll_x_count{node=\"n1\",op=\"read\"} 4\n"));
     }
 
-    /// A version is whatever a node says.
+    /// The version label is an arbitrary string reported by the node.
     #[test]
     fn labels_are_escaped() {
         let mut samples = samples();
@@ -370,8 +400,8 @@ mod tests {
             let text = std::fs::read_to_string(path).expect("the file exists");
             let names: Vec<&str> = text
                 .split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_')
-                .filter(|word| word.starts_with("atoll_") || word.starts_with("process_"))
-                .map(|word| word.strip_suffix("_bucket").unwrap_or(word))
+                .filter(|token| token.starts_with("atoll_") || token.starts_with("process_"))
+                .map(|token| token.strip_suffix("_bucket").unwrap_or(token))
                 .collect();
             assert!(!names.is_empty(), "{file} names no metric");
             for name in names {

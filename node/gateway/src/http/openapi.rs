@@ -1,4 +1,4 @@
-//! `/openapi.json`: the table of resources as an OpenAPI 3.1 document.
+//! Generates the OpenAPI 3.1 document at `/openapi.json` from the resource table.
 
 use std::sync::LazyLock;
 
@@ -12,20 +12,24 @@ use serde_json::{Map, Value, json};
 
 use crate::http::{
     many::KEYS_MAX,
-    problem::{OWN, PROBLEM_JSON, status_of_code},
-    query::{CHOICES, Choice, Form},
-    resources::{Answer, BYTES, Body, Header, JSON_IF_ASKED, Method, Needs, RESOURCES, Resource},
+    problem::{GATEWAY_PROBLEMS, PROBLEM_JSON, status_for_code},
+    query::{PARAMETERS, ParameterFormat, QueryParameter},
+    resources::{
+        BYTES, BodyKind, HeaderSpec, JSON_IF_REQUESTED, Method, RESOURCES, RequiredAccess,
+        Resource, ResponseSpec,
+    },
 };
 
-/// The document; it is always the same.
+/// The serialized document, which is built once.
 static DOCUMENT: LazyLock<String> =
-    LazyLock::new(|| document().to_string().replace(BEHIND_BYTES, JSON_IF_ASKED));
+    LazyLock::new(|| document().to_string().replace(JSON_PLACEHOLDER, JSON_IF_REQUESTED));
 
-/// Generators take the first type of an answer for the only one, and keys are sorted: this holds the place of [`JSON_IF_ASKED`] behind the bytes.
-const BEHIND_BYTES: &str = "application/~";
+/// A placeholder for [`JSON_IF_REQUESTED`] that sorts after `application/octet-stream`. JSON keys
+/// are sorted, and code generators use only the first media type of a response.
+const JSON_PLACEHOLDER: &str = "application/~";
 
-/// GET of it.
-pub(crate) fn answer() -> Response {
+/// Handles `GET /openapi.json`.
+pub(crate) fn handle() -> Response {
     ([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response()
 }
 
@@ -38,13 +42,13 @@ fn document() -> Value {
             Method::Post => "post",
             Method::Delete => "delete",
         };
-        let mut add = |path: &str, named| {
+        let mut add = |path: &str, location| {
             let methods = paths.entry(path).or_insert_with(|| json!({}));
-            methods[method] = operation(resource, named);
+            methods[method] = operation(resource, location);
         };
-        add(resource.path, Key::InPath);
+        add(resource.path, KeyLocation::InPath);
         if let Some(before) = resource.path.strip_suffix("{key}") {
-            add(before, Key::InQuery);
+            add(before, KeyLocation::InQuery);
         }
     }
     json!({
@@ -53,7 +57,8 @@ fn document() -> Value {
             "title": "Atoll",
             "version": env!("CARGO_PKG_VERSION"),
             "license": {"name": "MIT OR Apache-2.0", "identifier": "MIT OR Apache-2.0"},
-            "description": "An eventually consistent key-value store that says what each answer stands for.",
+            "description": "An eventually consistent key-value store that reports the guarantee \
+                     achieved by each request.",
         },
         "servers": [{"url": "/"}],
         "paths": paths,
@@ -64,44 +69,46 @@ fn document() -> Value {
     })
 }
 
-/// Where a key is named. One that cannot stand in a path has a path of its own, without it.
+/// The location of the key in the URL. A key that cannot appear in a path uses a separate endpoint
+/// that takes it in the query.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Key {
+enum KeyLocation {
     InPath,
     InQuery,
 }
 
-fn operation(resource: &Resource, key: Key) -> Value {
+fn operation(resource: &Resource, key: KeyLocation) -> Value {
     let in_path = ["bucket", "key"].into_iter().filter(|name| {
-        resource.path.contains(&format!("{{{name}}}")) && (*name != "key" || key == Key::InPath)
+        resource.path.contains(&format!("{{{name}}}"))
+            && (*name != "key" || key == KeyLocation::InPath)
     });
     let mut parameters: Vec<Value> = in_path
         .map(|name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string", "minLength": 1}}))
         .collect();
-    for name in resource.choices() {
-        let choice = CHOICES.iter().find(|choice| choice.name == name);
-        let mut parameter = parameter(choice.expect("a test looks for each"));
+    for name in resource.parameters() {
+        let param = PARAMETERS.iter().find(|param| param.name == name);
+        let mut parameter = parameter(param.expect("every accepted parameter is defined"));
         if name == "key64" {
-            if key == Key::InPath {
+            if key == KeyLocation::InPath {
                 continue;
             }
             parameter["required"] = json!(true);
         }
         parameters.push(parameter);
     }
-    parameters.extend(resource.headers.iter().map(|Header { name, like, says }| {
-        let schema = match *like {
+    parameters.extend(resource.headers.iter().map(|HeaderSpec { name, pattern, description }| {
+        let schema = match *pattern {
             "" => json!({"type": "string"}),
-            like => json!({"type": "string", "pattern": like}),
+            pattern => json!({"type": "string", "pattern": pattern}),
         };
-        json!({"name": name, "in": "header", "description": says, "schema": schema})
+        json!({"name": name, "in": "header", "description": description, "schema": schema})
     }));
     let mut responses: Map<String, Value> = Map::new();
-    for Answer(status, kind, says) in resource.answers {
-        let mut response = json!({"description": says});
+    for ResponseSpec(status, kind, description) in resource.responses {
+        let mut response = json!({"description": description});
         if !kind.is_empty() {
             response["content"] = match *kind {
-                BYTES => json!({BYTES: {"schema": any_bytes()}, BEHIND_BYTES: {}}),
+                BYTES => json!({BYTES: {"schema": any_bytes()}, JSON_PLACEHOLDER: {}}),
                 kind => json!({kind: {}}),
             };
         }
@@ -110,57 +117,56 @@ fn operation(resource: &Resource, key: Key) -> Value {
     let problem = json!({"$ref": "#/components/schemas/Problem"});
     responses.insert(
         "default".into(),
-        json!({"description": "It was not done, or not wholly: `effect` says what is left behind", "content": {PROBLEM_JSON: {"schema": problem}}}),
+        json!({"description": "The request failed or was partially applied; see `effect`", "content": {PROBLEM_JSON: {"schema": problem}}}),
     );
     let mut operation = json!({
         "operationId": match key {
-            Key::InPath => format!("{:?}", resource.deed).to_lowercase(),
-            Key::InQuery => format!("{:?}64", resource.deed).to_lowercase(),
+            KeyLocation::InPath => format!("{:?}", resource.endpoint).to_lowercase(),
+            KeyLocation::InQuery => format!("{:?}64", resource.endpoint).to_lowercase(),
         },
-        "summary": resource.says,
+        "summary": resource.description,
         "parameters": parameters,
         "responses": responses,
-        "security": match resource.needs {
-            Needs::Nothing => json!([]),
-            Needs::Token | Needs::Right(_) => json!([{"token": []}]),
+        "security": match resource.access {
+            RequiredAccess::Public => json!([]),
+            RequiredAccess::Token | RequiredAccess::Right(_) => json!([{"token": []}]),
         },
     });
     if let Some(body) = resource.body {
-        operation["requestBody"] = json!({"required": true, "content": brought(body)});
+        operation["requestBody"] = json!({"required": true, "content": request_body(body)});
     }
     operation
 }
 
-fn parameter(choice: &Choice) -> Value {
-    let schema = match choice.form {
-        Form::Number(least, most) => {
-            let bits = if most > i32::MAX as u64 { "int64" } else { "int32" };
-            json!({"type": "integer", "format": bits, "minimum": least, "maximum": most})
+fn parameter(param: &QueryParameter) -> Value {
+    let schema = match param.format {
+        ParameterFormat::Number(min, max) => {
+            let bits = if max > i32::MAX as u64 { "int64" } else { "int32" };
+            json!({"type": "integer", "format": bits, "minimum": min, "maximum": max})
         }
-        Form::Text => json!({"type": "string"}),
-        Form::Like(pattern) => json!({"type": "string", "pattern": pattern}),
-        Form::Flag => json!({"type": "boolean"}),
-        Form::OneOf(words) => json!({"type": "string", "enum": words}),
+        ParameterFormat::Text => json!({"type": "string"}),
+        ParameterFormat::Pattern(pattern) => json!({"type": "string", "pattern": pattern}),
+        ParameterFormat::Flag => json!({"type": "boolean"}),
+        ParameterFormat::OneOf(values) => json!({"type": "string", "enum": values}),
     };
-    let mut parameter =
-        json!({"name": choice.name, "in": "query", "description": choice.says, "schema": schema});
-    if choice.form == Form::Flag {
+    let mut parameter = json!({"name": param.name, "in": "query", "description": param.description, "schema": schema});
+    if param.format == ParameterFormat::Flag {
         parameter["allowEmptyValue"] = json!(true);
     }
     parameter
 }
 
-fn brought(body: Body) -> Value {
+fn request_body(body: BodyKind) -> Value {
     let schema = match body {
-        Body::Value => return json!({BYTES: {"schema": any_bytes()}}),
-        Body::Operation => "#/components/schemas/Operation",
-        Body::Many => "#/components/schemas/Batch",
-        Body::Transaction => "#/components/schemas/Transaction",
+        BodyKind::Value => return json!({BYTES: {"schema": any_bytes()}}),
+        BodyKind::Operation => "#/components/schemas/Operation",
+        BodyKind::Many => "#/components/schemas/Batch",
+        BodyKind::Transaction => "#/components/schemas/Transaction",
     };
     json!({"application/json": {"schema": {"$ref": schema}}})
 }
 
-/// OpenAPI 3.1 needs no schema for them, but generators do.
+/// Returns the schema of binary data. OpenAPI 3.1 does not require it, but code generators do.
 fn any_bytes() -> Value {
     json!({"type": "string", "format": "binary"})
 }
@@ -175,16 +181,16 @@ fn schemas() -> Value {
     });
     json!({
         "Problem": problem(),
-        "Bytes": {"oneOf": [{"type": "string"}, in_base64], "description": "Text, or any bytes in base64"},
+        "Bytes": {"oneOf": [{"type": "string"}, in_base64], "description": "A UTF-8 string, or arbitrary bytes in base64"},
         "WholeNumber": {
             "oneOf": [
                 {"type": "integer", "format": "int64", "minimum": i64::MIN, "maximum": i64::MAX},
                 {"type": "string", "pattern": "^-?[0-9]{1,18}$"},
             ],
-            "description": "A whole number of 64 bits; in quotes for readers and writers of JSON that would round it",
+            "description": "A 64-bit integer; may be quoted to avoid rounding by JSON libraries",
         },
-        "Operation": one_of_these(operations(), &[]),
-        "Field": one_of_these(operations_of_a_field(), &["field", "kind"]),
+        "Operation": exactly_one_of(operations(), &[]),
+        "Field": exactly_one_of(field_operations(), &["field", "kind"]),
         "Batch": batch(&bytes),
         "Transaction": {
             "type": "object",
@@ -195,12 +201,13 @@ fn schemas() -> Value {
     })
 }
 
-/// Base64 with padding; what is left over in the last letter is zero.
+/// The pattern of canonical padded base64, in which unused trailing bits are zero.
 const BASE64: &str =
     "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
 
-/// An object with exactly one of these properties, besides those that it always has.
-fn one_of_these(properties: Value, always: &[&str]) -> Value {
+/// Returns the schema of an object with the properties in `always` and exactly one other of
+/// `properties`.
+fn exactly_one_of(properties: Value, always: &[&str]) -> Value {
     let count = always.len() + 1;
     json!({
         "type": "object",
@@ -239,21 +246,22 @@ fn operations() -> Value {
     })
 }
 
-fn operations_of_a_field() -> Value {
+fn field_operations() -> Value {
     let mut properties = operations();
     properties["drop"] = json!({"const": true});
     properties["field"] = json!({"$ref": "#/components/schemas/Bytes"});
-    properties["kind"] = json!({"enum": Kind::MERGED.map(Kind::word)});
+    properties["kind"] = json!({"enum": Kind::MERGED.map(Kind::as_str)});
     properties
 }
 
-/// Changes, each with a key, one operation and perhaps a context; and keys to be read.
+/// Returns the schema of a batch: changes (a key, one operation and an optional context) and keys
+/// to read.
 fn batch(bytes: &Value) -> Value {
     let mut properties = operations();
     properties["delete"] = json!({"const": true});
     properties["key"] = bytes.clone();
     properties["context"] = json!({"type": "string"});
-    let mut change = one_of_these(properties, &["key"]);
+    let mut change = exactly_one_of(properties, &["key"]);
     change["maxProperties"] = json!(3);
     let list = |items: &Value| json!({"type": "array", "items": items, "maxItems": KEYS_MAX});
     json!({
@@ -263,16 +271,16 @@ fn batch(bytes: &Value) -> Value {
     })
 }
 
-/// One key of a transaction: at most one change and one condition, and at least one of both.
+/// Returns the schema of one key of a transaction: a change, a condition, or one of each.
 fn change(bytes: &Value) -> Value {
     let number = json!({"$ref": "#/components/schemas/WholeNumber"});
     let changes = ["put", "increment", "delete"];
     let conditions = ["if-revision", "if-absent", "if-value", "if-at-least"];
     let pairs = |names: &[&str]| -> Vec<Value> {
-        let behind = |(at, one)| {
+        let exclusions = |(at, one)| {
             names[at + 1..].iter().map(move |two| json!({"not": {"required": [one, two]}}))
         };
-        names.iter().enumerate().flat_map(behind).collect()
+        names.iter().enumerate().flat_map(exclusions).collect()
     };
     let contradictions = [pairs(&changes), pairs(&conditions)].concat();
     json!({
@@ -284,32 +292,34 @@ fn change(bytes: &Value) -> Value {
             "key": bytes, "put": bytes, "increment": number, "delete": {"const": true},
             "if-revision": {"type": "integer", "format": "int64", "minimum": 0, "maximum": u64::MAX},
             "if-absent": {"const": true}, "if-value": bytes, "if-at-least": number,
-            "context": {"type": "string", "description": "With an `Idempotency-Key`: of a read of this key before the first attempt"},
+            "context": {"type": "string", "description": "Used with `Idempotency-Key`: the context from a read of this key before \
+                     the first attempt"},
         },
         "allOf": contradictions,
     })
 }
 
 fn problem() -> Value {
-    let own = OWN.iter().map(|(status, title)| json!({"status": status, "title": title}));
-    let of_the_cluster = ErrorCode::ALL.iter().map(|code| {
-        let status = status_of_code(*code).as_u16();
-        json!({"status": status, "title": code.word(), "code": code.number()})
+    let gateway_problems =
+        GATEWAY_PROBLEMS.iter().map(|(status, title)| json!({"status": status, "title": title}));
+    let cluster_problems = ErrorCode::ALL.iter().map(|code| {
+        let status = status_for_code(*code).as_u16();
+        json!({"status": status, "title": code.as_str(), "code": code.number()})
     });
     json!({
         "type": "object",
         "required": ["type", "title", "status", "detail"],
         "properties": {
             "type": {"type": "string", "format": "uri-reference"},
-            "title": {"type": "string", "description": "The kind of problem; `x-problems` lists all"},
+            "title": {"type": "string", "description": "The problem type; `x-problems` lists all types"},
             "status": {"type": "integer"},
             "detail": {"type": "string"},
-            "code": {"type": "integer", "description": "The cluster's number for it, which never changes its meaning"},
-            "effect": {"type": "string", "description": "What a change has left behind: `not applied`, `applied on 2` or `unknown`"},
-            "applied_on": {"type": "integer", "description": "On how many owners it is fsynced"},
+            "code": {"type": "integer", "description": "The stable numeric error code"},
+            "effect": {"type": "string", "description": "The effect of a failed write: `not applied`, `applied on 2` or `unknown`"},
+            "applied_on": {"type": "integer", "description": "The number of owners that fsynced the write"},
             "receipt": {"type": "object"},
         },
-        "x-problems": own.chain(of_the_cluster).collect::<Vec<_>>(),
+        "x-problems": gateway_problems.chain(cluster_problems).collect::<Vec<_>>(),
     })
 }
 
@@ -319,14 +329,13 @@ mod tests {
 
     use super::*;
 
-    /// Each choice that a resource takes is described, each that is described is taken by some, and no two operations share an id.
     #[test]
-    fn choices_and_resources_fit_each_other() {
-        let described: BTreeSet<&str> = CHOICES.iter().map(|choice| choice.name).collect();
-        let taken: BTreeSet<&str> = RESOURCES.iter().flat_map(Resource::choices).collect();
-        assert_eq!(described, taken);
+    fn query_parameters_match_resources_and_operation_ids_are_unique() {
+        let described: BTreeSet<&str> = PARAMETERS.iter().map(|param| param.name).collect();
+        let accepted: BTreeSet<&str> = RESOURCES.iter().flat_map(Resource::parameters).collect();
+        assert_eq!(described, accepted);
         let ids: BTreeSet<String> =
-            RESOURCES.iter().map(|resource| format!("{:?}", resource.deed)).collect();
+            RESOURCES.iter().map(|resource| format!("{:?}", resource.endpoint)).collect();
         assert_eq!(ids.len(), RESOURCES.len());
     }
 }

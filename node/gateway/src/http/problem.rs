@@ -1,14 +1,14 @@
-//! What went wrong, as HTTP says it: problem details (RFC 9457), and a status for each error.
+//! Error responses: problem details (RFC 9457) and the HTTP status of each error.
 //!
 //! ```text
 //!   {"type": "urn:atoll:write-quorum-not-met", "title": "write quorum not met", "status": 503, "code": 100,
 //!    "detail": "…", "effect": "applied on 1", "applied_on": 1, "receipt": {…}}
 //! ```
 //!
-//! `effect` says what a change has left behind. Proxies and libraries repeat a 503 with `Retry-After` by themselves, so that header is there
-//! only if nothing was applied.
+//! `effect` reports whether a failed write was applied. Proxies and libraries automatically retry a
+//! 503 with `Retry-After`, so that header is set only if nothing was applied.
 
-use atoll_client::{Effect, ErrorCode, Receipt, RequestError};
+use atoll_client::{ErrorCode, Receipt, RequestError, WriteEffect};
 use atoll_output::{compact, object, receipt};
 use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
@@ -18,8 +18,9 @@ use axum::{
 /// The media type of problem details.
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 
-/// The door's own errors, by status and title. Those of the cluster have its codes.
-pub(crate) const OWN: &[(u16, &str)] = &[
+/// The status and title of each error that the gateway generates. Cluster errors use the cluster's
+/// error codes.
+pub(crate) const GATEWAY_PROBLEMS: &[(u16, &str)] = &[
     (400, "bad request"),
     (401, "no token"),
     (401, "unknown token"),
@@ -30,92 +31,95 @@ pub(crate) const OWN: &[(u16, &str)] = &[
     (404, "no such node"),
     (404, "no such resource"),
     (405, "no such method"),
-    (408, "too slow"),
+    (408, "request timeout"),
     (409, "no compare-and-set"),
     (409, "wrong kind"),
     (412, "condition not met"),
     (413, "value too large"),
-    (415, "encoded"),
+    (415, "unsupported encoding"),
     (503, "busy"),
     (503, "not ready"),
     (503, "nothing measured"),
-    (503, "silent"),
+    (503, "node unreachable"),
 ];
 
-/// An answer that is an error.
+/// An error response.
 #[derive(Debug)]
-pub(crate) struct Problem {
+pub(crate) struct HttpProblem {
     status: StatusCode,
-    /// In a few words, the same for all errors of this kind.
+    /// A short summary, identical for all errors of this type.
     title: &'static str,
-    /// This one, for people: what happened and what to do.
+    /// A human-readable description of this error and its remedy.
     detail: String,
-    /// The cluster's number for it.
+    /// The cluster's error code.
     code: Option<u16>,
-    /// What a change has left behind; a request that only reads has no effect.
-    effect: Option<Effect>,
+    /// The effect of a failed write. `None` for reads.
+    effect: Option<WriteEffect>,
     receipt: Option<Box<Receipt>>,
     headers: HeaderMap,
 }
 
-/// What was asked for: what a failure may have left behind.
+/// The kind of the request that failed, which determines its possible effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum RequestKind {
     Read,
-    /// Something that comes before a change: if it fails, nothing was changed.
+    /// A step that precedes a write. If it fails, nothing was written.
     BeforeWrite,
     Write,
 }
 
-impl Problem {
-    /// An error of the request itself: nothing was sent to the cluster.
+impl HttpProblem {
+    /// Creates an error that the gateway detected without contacting the cluster.
     pub(crate) fn new(status: StatusCode, title: &'static str, detail: impl Into<String>) -> Self {
-        debug_assert!(OWN.contains(&(status.as_u16(), title)), "{title} is not in the list");
+        debug_assert!(
+            GATEWAY_PROBLEMS.contains(&(status.as_u16(), title)),
+            "{title} is missing from GATEWAY_PROBLEMS"
+        );
         let detail = detail.into();
         let (code, effect, receipt) = (None, None, None);
-        Problem { status, title, detail, code, effect, receipt, headers: HeaderMap::new() }
+        HttpProblem { status, title, detail, code, effect, receipt, headers: HeaderMap::new() }
     }
 
-    /// The request says something that makes no sense.
+    /// Creates a 400 response for an invalid request.
     pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
-        Problem::new(StatusCode::BAD_REQUEST, "bad request", detail)
+        HttpProblem::new(StatusCode::BAD_REQUEST, "bad request", detail)
     }
 
-    /// There is too much to do here; nothing was done.
+    /// Creates a 503 response for a request that was rejected because the gateway is overloaded.
     pub(crate) fn busy(detail: &str) -> Self {
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail).retry_after(1)
+        HttpProblem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail).retry_after(1)
     }
 
-    /// What the cluster, or the way to it, has said.
-    pub(crate) fn of(asked: Asked, error: &RequestError) -> Self {
-        let effect = match asked {
-            Asked::Read | Asked::BeforeWrite => Effect::NotApplied,
-            Asked::Write => error.effect(),
+    /// Converts an error from the cluster or from the connection to it.
+    pub(crate) fn from_error(request_kind: RequestKind, error: &RequestError) -> Self {
+        let effect = match request_kind {
+            RequestKind::Read | RequestKind::BeforeWrite => WriteEffect::NotApplied,
+            RequestKind::Write => error.effect(),
         };
         let failure = match error {
             RequestError::Failed(failure) => Some(&**failure),
             _ => None,
         };
         let status = status(error);
-        let problem = Problem {
+        let problem = HttpProblem {
             status,
-            title: error.word(),
+            title: error.label(),
             detail: failure.map_or_else(|| error.to_string(), |failure| failure.detail.clone()),
             code: failure.map(|failure| failure.code.number()),
-            effect: (asked != Asked::Read).then_some(effect),
+            effect: (request_kind != RequestKind::Read).then_some(effect),
             receipt: failure.and_then(|failure| failure.receipt.clone()),
             headers: HeaderMap::new(),
         };
-        let may_repeat =
+        let is_retryable =
             matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
-        if !may_repeat || effect != Effect::NotApplied {
+        if !is_retryable || effect != WriteEffect::NotApplied {
             return problem;
         }
         let ms = failure.map_or(0, |failure| failure.retry_after_ms);
         problem.retry_after(ms.div_ceil(1000).max(1))
     }
 
-    /// Its number.
+    /// Returns the HTTP status code.
     #[cfg(test)]
     pub(crate) fn status(&self) -> u16 {
         self.status.as_u16()
@@ -123,23 +127,23 @@ impl Problem {
 
     /// States that the change may have been applied.
     pub(crate) fn uncertain(self) -> Self {
-        Problem { effect: Some(Effect::Unknown), ..self }
+        HttpProblem { effect: Some(WriteEffect::Unknown), ..self }
     }
 
     /// Adds a header.
-    pub(crate) fn with(mut self, name: HeaderName, value: HeaderValue) -> Self {
+    pub(crate) fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.insert(name, value);
         self
     }
 
     fn retry_after(self, seconds: u32) -> Self {
-        self.with(header::RETRY_AFTER, seconds.into())
+        self.with_header(header::RETRY_AFTER, seconds.into())
     }
 
-    /// The document, on one line.
+    /// Serializes the problem as single-line JSON.
     pub(crate) fn document(&self) -> String {
         let applied_on = match self.effect {
-            Some(Effect::Applied(owners)) => Some(owners),
+            Some(WriteEffect::Applied(owners)) => Some(owners),
             _ => None,
         };
         compact(&object! {
@@ -150,37 +154,37 @@ impl Problem {
             ?code: self.code,
             ?effect: self.effect.map(|effect| effect.to_string()),
             ?applied_on: applied_on,
-            ?receipt: self.receipt.as_deref().map(receipt::of_write),
+            ?receipt: self.receipt.as_deref().map(receipt::for_write),
         })
     }
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for HttpProblem {
     fn into_response(self) -> Response {
         let kind = [(header::CONTENT_TYPE, PROBLEM_JSON)];
         (self.status, kind, self.headers.clone(), self.document()).into_response()
     }
 }
 
-/// Whose turn it is: 4xx the caller's, 5xx the cluster's.
+/// Maps an error to a status: 4xx if the client must act, 5xx if the cluster must.
 fn status(error: &RequestError) -> StatusCode {
     match error {
         RequestError::Quorum(_) | RequestError::Limit(_) | RequestError::NoSuchNode { .. } => {
             StatusCode::BAD_REQUEST
         }
         RequestError::Bucket(_) => StatusCode::NOT_FOUND,
-        RequestError::OtherKind(_) | RequestError::Session(_) | RequestError::Unsteady => {
+        RequestError::OtherKind(_) | RequestError::Session(_) | RequestError::SnapshotConflict => {
             StatusCode::CONFLICT
         }
-        RequestError::HeldBack => StatusCode::TOO_MANY_REQUESTS,
+        RequestError::Throttled => StatusCode::TOO_MANY_REQUESTS,
         RequestError::Unreachable { .. } => StatusCode::SERVICE_UNAVAILABLE,
         RequestError::TimedOut { .. } => StatusCode::GATEWAY_TIMEOUT,
-        RequestError::Lost { .. } | RequestError::Nonsense { .. } => StatusCode::BAD_GATEWAY,
-        RequestError::Failed(failure) => status_of_code(failure.code),
+        RequestError::Lost { .. } | RequestError::InvalidReply { .. } => StatusCode::BAD_GATEWAY,
+        RequestError::Failed(failure) => status_for_code(failure.code),
     }
 }
 
-pub(crate) fn status_of_code(code: ErrorCode) -> StatusCode {
+pub(crate) fn status_for_code(code: ErrorCode) -> StatusCode {
     use ErrorCode as E;
     match code {
         E::BadQuorum
@@ -193,7 +197,7 @@ pub(crate) fn status_of_code(code: ErrorCode) -> StatusCode {
         | E::BadPage
         | E::BadBucket => StatusCode::BAD_REQUEST,
         E::NotPermitted | E::FaultsNotAllowed => StatusCode::FORBIDDEN,
-        E::UnknownBucket | E::NothingThere => StatusCode::NOT_FOUND,
+        E::UnknownBucket | E::NothingToDelete => StatusCode::NOT_FOUND,
         E::BucketDropped | E::PositionLost | E::PositionTrimmed => StatusCode::GONE,
         E::ValueTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         E::ConditionNotMet => StatusCode::PRECONDITION_FAILED,
@@ -202,7 +206,7 @@ pub(crate) fn status_of_code(code: ErrorCode) -> StatusCode {
         | E::TooManyElements
         | E::TooManySessions
         | E::CounterOverflow
-        | E::KeepsItsValue
+        | E::MaxCannotDecrease
         | E::BucketExists
         | E::TooManyBuckets
         | E::TokenTooOld
@@ -215,15 +219,15 @@ pub(crate) fn status_of_code(code: ErrorCode) -> StatusCode {
         | E::Overloaded
         | E::StaleView
         | E::HintsFull
-        | E::Rising
+        | E::Starting
         | E::RingFrozen
         | E::SessionNotSatisfied
         | E::Corrupt
         | E::ReadOnly
         | E::Stopping
-        | E::ClockOff => StatusCode::SERVICE_UNAVAILABLE,
+        | E::ClockSkew => StatusCode::SERVICE_UNAVAILABLE,
         E::DeadlinePassed => StatusCode::GATEWAY_TIMEOUT,
-        // nothing that this door asks for, or our own mistake
+        // internal errors, and errors of requests that the gateway never sends
         E::Malformed
         | E::OtherCluster
         | E::RingRejected
@@ -240,47 +244,48 @@ mod tests {
 
     use super::*;
 
-    fn failed(asked: Asked, code: ErrorCode, effect: Effect) -> Problem {
+    fn failed(request_kind: RequestKind, code: ErrorCode, effect: WriteEffect) -> HttpProblem {
         let failure = Failure { effect, retry_after_ms: 1200, ..Failure::refused(code, "why") };
-        Problem::of(asked, &RequestError::Failed(Box::new(failure)))
+        HttpProblem::from_error(request_kind, &RequestError::Failed(Box::new(failure)))
     }
 
-    /// A proxy repeats a 503 with `Retry-After` unasked: an increment that was applied on one owner would count twice.
+    /// Proxies automatically retry a 503 with `Retry-After`, so an increment that one owner has
+    /// applied would be counted twice.
     #[test]
-    fn a_repetition_is_invited_only_if_nothing_was_applied() {
+    fn retry_after_is_set_only_if_nothing_was_applied() {
         for code in ErrorCode::ALL {
-            for effect in [Effect::NotApplied, Effect::Applied(1), Effect::Unknown] {
-                let problem = failed(Asked::Write, *code, effect);
-                let is_invited = problem.headers.contains_key(header::RETRY_AFTER);
-                let expected = problem.status == 503 && effect == Effect::NotApplied;
-                assert_eq!(is_invited, expected, "{code:?}, {effect}");
+            for effect in [WriteEffect::NotApplied, WriteEffect::Applied(1), WriteEffect::Unknown] {
+                let problem = failed(RequestKind::Write, *code, effect);
+                let has_retry_after = problem.headers.contains_key(header::RETRY_AFTER);
+                let expected = problem.status == 503 && effect == WriteEffect::NotApplied;
+                assert_eq!(has_retry_after, expected, "{code:?}, {effect}");
             }
         }
-        let refused = failed(Asked::Write, ErrorCode::Overloaded, Effect::NotApplied);
+        let refused = failed(RequestKind::Write, ErrorCode::Overloaded, WriteEffect::NotApplied);
         assert_eq!(refused.headers[header::RETRY_AFTER], "2", "1200 ms, rounded up");
-        let silent = RequestError::TimedOut { node: "n1".into(), ms: 1000 };
-        assert!(Problem::of(Asked::Write, &silent).headers.is_empty());
+        let timed_out = RequestError::TimedOut { node: "n1".into(), ms: 1000 };
+        assert!(HttpProblem::from_error(RequestKind::Write, &timed_out).headers.is_empty());
     }
 
-    /// The table of errors in the documentation has the status of each.
     #[test]
     fn each_error_is_documented_with_its_status() {
         let table = include_str!("../../../../docs/design.md");
         for code in ErrorCode::ALL {
-            let (begin, status) = (format!("| {} | ", code.number()), status_of_code(*code));
+            let (prefix, status) = (format!("| {} | ", code.number()), status_for_code(*code));
             let end = format!(" | {} |", status.as_u16());
-            let is_there = table.lines().any(|row| row.starts_with(&begin) && row.ends_with(&end));
-            assert!(is_there, "no row of {code:?} with {status}");
+            let has_row = table.lines().any(|row| row.starts_with(&prefix) && row.ends_with(&end));
+            assert!(has_row, "no row for {code:?} with status {status}");
         }
     }
 
-    /// What a program reads: the number, and on how many owners the change is.
     #[test]
-    fn the_document_says_what_is_left_behind() {
-        let problem = failed(Asked::Write, ErrorCode::WriteQuorumNotMet, Effect::Applied(2));
+    fn document_reports_the_error_code_and_effect() {
+        let problem =
+            failed(RequestKind::Write, ErrorCode::WriteQuorumNotMet, WriteEffect::Applied(2));
         let expected = r#"{"type":"urn:atoll:write-quorum-not-met","title":"write quorum not met","status":503,"detail":"why","code":100,"effect":"applied on 2","applied_on":2}"#;
         assert_eq!(problem.document(), expected);
-        let problem = failed(Asked::Read, ErrorCode::ReadQuorumNotMet, Effect::NotApplied);
-        assert!(!problem.document().contains("effect"), "a read leaves nothing behind");
+        let problem =
+            failed(RequestKind::Read, ErrorCode::ReadQuorumNotMet, WriteEffect::NotApplied);
+        assert!(!problem.document().contains("effect"), "a read has no effect");
     }
 }

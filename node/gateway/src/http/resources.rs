@@ -1,23 +1,25 @@
-//! The table of all that can be asked: the router, the checks and `/openapi.json` are made of it.
+//! The table of all endpoints, from which the router, the access checks and `/openapi.json` are
+//! built.
 
-use atoll_output::choices::QUORUM;
+use atoll_output::options::QUORUM;
 use atoll_wire::Right;
 
-/// One method of one path.
+/// An endpoint: one method on one path.
 pub(crate) struct Resource {
     pub(crate) method: Method,
-    /// As axum and OpenAPI write it, but that a key is the rest of the path, slashes included.
+    /// The path template in axum and OpenAPI syntax, except that `{key}` matches the rest of the
+    /// path, including slashes.
     pub(crate) path: &'static str,
-    pub(crate) deed: Deed,
-    pub(crate) needs: Needs,
-    /// The choices in its query, by their names.
-    pub(crate) takes: &'static [&'static [&'static str]],
+    pub(crate) endpoint: Endpoint,
+    pub(crate) access: RequiredAccess,
+    /// The names of the accepted query parameters.
+    pub(crate) parameter_groups: &'static [&'static [&'static str]],
     /// The request headers that it reads.
-    pub(crate) headers: &'static [Header],
-    pub(crate) body: Option<Body>,
-    pub(crate) says: &'static str,
-    /// What comes back if all is well.
-    pub(crate) answers: &'static [Answer],
+    pub(crate) headers: &'static [HeaderSpec],
+    pub(crate) body: Option<BodyKind>,
+    pub(crate) description: &'static str,
+    /// The successful responses.
+    pub(crate) responses: &'static [ResponseSpec],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,9 +30,9 @@ pub(crate) enum Method {
     Delete,
 }
 
-/// What is done.
+/// The handler of a resource. The variant names determine the OpenAPI operation IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Deed {
+pub(crate) enum Endpoint {
     Read,
     Put,
     Change,
@@ -50,28 +52,28 @@ pub(crate) enum Deed {
     OpenApi,
 }
 
-/// What whoever asks must have.
+/// The authorization that a resource requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Needs {
-    Nothing,
-    /// A token, whatever it allows.
+pub(crate) enum RequiredAccess {
+    Public,
+    /// Any valid token.
     Token,
-    /// A token that allows this with the bucket in the path.
+    /// A token with this right on the bucket in the path.
     Right(Right),
 }
 
 /// A request header.
-pub(crate) struct Header {
+pub(crate) struct HeaderSpec {
     pub(crate) name: &'static str,
-    /// A regular expression for what it can be.
-    pub(crate) like: &'static str,
-    pub(crate) says: &'static str,
+    /// A regular expression for the valid values.
+    pub(crate) pattern: &'static str,
+    pub(crate) description: &'static str,
 }
 
-/// What a request brings.
+/// The type of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Body {
-    /// Any bytes: the value.
+pub(crate) enum BodyKind {
+    /// A raw value.
     Value,
     /// One operation in JSON.
     Operation,
@@ -81,53 +83,60 @@ pub(crate) enum Body {
     Many,
 }
 
-/// An answer: its status, its media type, and when it comes.
-pub(crate) struct Answer(pub(crate) u16, pub(crate) &'static str, pub(crate) &'static str);
+/// A response: its status, media type and description.
+pub(crate) struct ResponseSpec(pub(crate) u16, pub(crate) &'static str, pub(crate) &'static str);
 
 const JSON: &str = "application/json";
 pub(crate) const BYTES: &str = "application/octet-stream";
 
-/// JSON where bytes are the rule. Generated clients send each type that is described as their `Accept`, and whoever names JSON there gets a document and
-/// not the bytes.
-pub(crate) const JSON_IF_ASKED: &str = "application/*";
+/// The media type documented for JSON responses of endpoints that return raw bytes by default.
+/// Generated clients send every documented type in `Accept`, and `application/json` there would
+/// select the document instead of the bytes.
+pub(crate) const JSON_IF_REQUESTED: &str = "application/*";
 
-const CONTEXT: Header = Header {
+const CONTEXT: HeaderSpec = HeaderSpec {
     name: "Atoll-Context",
-    like: "^(none|[A-Za-z0-9_-]+)$",
-    says: "What the writer has seen: the `Atoll-Context` of an answer about this key. Without it the key is read first; `none` replaces nothing.",
+    pattern: "^(none|[A-Za-z0-9_-]+)$",
+    description: "Causal context: the `Atoll-Context` of an earlier response for this key. If \
+             omitted, the key is read first; `none` supersedes no version.",
 };
-const SESSION: Header = Header {
+const SESSION: HeaderSpec = HeaderSpec {
     name: "Atoll-Session",
-    like: "^(new|[A-Za-z0-9_-]+)$",
-    says: "What the answer must know: the `Atoll-Session` of the last answer about this key; `new` begins a session.",
+    pattern: "^(new|[A-Za-z0-9_-]+)$",
+    description: "Session token: the `Atoll-Session` of the last response for this key; `new` starts \
+             a session.",
 };
-const IDEMPOTENCY: Header = Header {
+const IDEMPOTENCY: HeaderSpec = HeaderSpec {
     name: "Idempotency-Key",
-    like: r#"^"?(0*[1-9a-fA-F][0-9a-fA-F]{0,15}|[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12})"?$"#,
-    says: "The number of the operation, a UUID or up to 32 hex digits. A repetition with the same one counts once.",
+    pattern: r#"^"?(0*[1-9a-fA-F][0-9a-fA-F]{0,15}|[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12})"?$"#,
+    description: "Operation ID: a UUID or up to 32 hex digits. Retries with the same ID are applied \
+             only once.",
 };
-const PREFER: Header = Header {
+const PREFER: HeaderSpec = HeaderSpec {
     name: "Prefer",
-    like: "^.*$",
-    says: "`return=representation`: the answer has the value after the change in `after`, as its coordinator holds it. Not in strong buckets.",
+    pattern: "^.*$",
+    description: "`return=representation` returns the coordinator's value after the write in \
+             `after`. Not supported in strong buckets.",
 };
-const IF_MATCH: Header = Header {
+const IF_MATCH: HeaderSpec = HeaderSpec {
     name: "If-Match",
-    like: r#"^"[0-9]{1,19}"$"#,
-    says: "Only if the value is of this revision: the `ETag` of an answer. Strong buckets.",
+    pattern: r#"^"[0-9]{1,19}"$"#,
+    description: "Write only if the key is at this revision (the `ETag` of a response). Strong \
+             buckets only.",
 };
-const IF_NONE_MATCH: Header = Header {
+const IF_NONE_MATCH: HeaderSpec = HeaderSpec {
     name: "If-None-Match",
-    like: r"^\*$",
-    says: "`*`: only if there is no value. Strong buckets.",
+    pattern: r"^\*$",
+    description: "`*` writes only if the key has no value. Strong buckets only.",
 };
-const UNLESS_SEEN: Header = Header {
+const IF_NONE_MATCH_ON_READ: HeaderSpec = HeaderSpec {
     name: "If-None-Match",
-    like: "",
-    says: "The `ETag` of what is known: if it is still so, 304.",
+    pattern: "",
+    description: "Return 304 if the key still has this `ETag`.",
 };
 
-const WRITE_HEADERS: &[Header] = &[CONTEXT, SESSION, IDEMPOTENCY, PREFER, IF_MATCH, IF_NONE_MATCH];
+const WRITE_HEADERS: &[HeaderSpec] =
+    &[CONTEXT, SESSION, IDEMPOTENCY, PREFER, IF_MATCH, IF_NONE_MATCH];
 const KEY: &[&str] = &["key64"];
 const CONDITIONS: &[&str] = &["token", "if-value", "if-at-least"];
 
@@ -135,169 +144,187 @@ pub(crate) const RESOURCES: &[Resource] = &[
     Resource {
         method: Method::Get,
         path: "/v1/buckets/{bucket}/keys/{key}",
-        deed: Deed::Read,
-        needs: Needs::Right(Right::Read),
-        takes: &[QUORUM, KEY, &["repair", "trace", "dot", "token"]],
-        headers: &[SESSION, UNLESS_SEEN],
+        endpoint: Endpoint::Read,
+        access: RequiredAccess::Right(Right::Read),
+        parameter_groups: &[QUORUM, KEY, &["repair", "trace", "dot", "token"]],
+        headers: &[SESSION, IF_NONE_MATCH_ON_READ],
         body: None,
-        says: "Read a key",
-        answers: &[
-            Answer(
+        description: "Read a key",
+        responses: &[
+            ResponseSpec(
                 200,
                 BYTES,
-                "The value; or with `Accept: application/json`, and for values that merge, a document",
+                "The raw value, or a JSON document for CRDT values and with `Accept: \
+                     application/json`",
             ),
-            Answer(
+            ResponseSpec(
                 300,
-                JSON_IF_ASKED,
-                "Siblings: several values that were written without knowledge of each other, each with its URL",
+                JSON_IF_REQUESTED,
+                "Siblings: concurrently written values, each with its URL",
             ),
-            Answer(304, "", "It is still what `If-None-Match` names"),
+            ResponseSpec(304, "", "The value still matches `If-None-Match`"),
         ],
     },
     Resource {
         method: Method::Put,
         path: "/v1/buckets/{bucket}/keys/{key}",
-        deed: Deed::Put,
-        needs: Needs::Right(Right::Write),
-        takes: &[QUORUM, KEY, &["trace", "ttl"], CONDITIONS],
+        endpoint: Endpoint::Put,
+        access: RequiredAccess::Right(Right::Write),
+        parameter_groups: &[QUORUM, KEY, &["trace", "ttl"], CONDITIONS],
         headers: WRITE_HEADERS,
-        body: Some(Body::Value),
-        says: "Store a value in place of what was seen",
-        answers: &[Answer(200, JSON, "It is stored")],
+        body: Some(BodyKind::Value),
+        description: "Write a value",
+        responses: &[ResponseSpec(200, JSON, "The value was written")],
     },
     Resource {
         method: Method::Post,
         path: "/v1/buckets/{bucket}/keys/{key}",
-        deed: Deed::Change,
-        needs: Needs::Right(Right::Write),
-        takes: &[QUORUM, KEY, &["trace"], CONDITIONS],
+        endpoint: Endpoint::Change,
+        access: RequiredAccess::Right(Right::Write),
+        parameter_groups: &[QUORUM, KEY, &["trace"], CONDITIONS],
         headers: WRITE_HEADERS,
-        body: Some(Body::Operation),
-        says: "Change a value that merges: a counter, a set, a flag, a maximum, a map; or add to a strong number",
-        answers: &[Answer(200, JSON, "It is changed")],
+        body: Some(BodyKind::Operation),
+        description: "Update a counter, set, flag, maximum or map, or increment a strong key",
+        responses: &[ResponseSpec(200, JSON, "The operation was applied")],
     },
     Resource {
         method: Method::Delete,
         path: "/v1/buckets/{bucket}/keys/{key}",
-        deed: Deed::Delete,
-        needs: Needs::Right(Right::Write),
-        takes: &[QUORUM, KEY, &["trace"], CONDITIONS],
+        endpoint: Endpoint::Delete,
+        access: RequiredAccess::Right(Right::Write),
+        parameter_groups: &[QUORUM, KEY, &["trace"], CONDITIONS],
         headers: WRITE_HEADERS,
         body: None,
-        says: "Delete what was seen",
-        answers: &[Answer(200, JSON, "It is deleted")],
+        description: "Delete a key",
+        responses: &[ResponseSpec(200, JSON, "The key was deleted")],
     },
     Resource {
         method: Method::Get,
         path: "/v1/buckets/{bucket}/keys",
-        deed: Deed::Keys,
-        needs: Needs::Right(Right::Read),
-        takes: &[QUORUM, &["prefix", "page", "limit"]],
+        endpoint: Endpoint::Keys,
+        access: RequiredAccess::Right(Right::Read),
+        parameter_groups: &[QUORUM, &["prefix", "page", "limit"]],
         headers: &[],
         body: None,
-        says: "List keys that have a value: a full scan, a page at a time, or all of them with `Accept: application/x-ndjson`",
-        answers: &[Answer(
+        description: "List keys (a full scan), one page at a time or as a stream with `Accept: \
+                 application/x-ndjson`",
+        responses: &[ResponseSpec(
             200,
             JSON,
-            "A page; as a stream one key a line, and `{\"done\":true}` or a problem as the last one",
+            "A page, or a stream with one key per line that ends with `{\"done\":true}` or \
+                 a problem",
         )],
     },
     Resource {
         method: Method::Get,
         path: "/v1/buckets/{bucket}/watch/{key}",
-        deed: Deed::Watch,
-        needs: Needs::Right(Right::Read),
-        takes: &[KEY, &["since"]],
-        headers: &[Header {
+        endpoint: Endpoint::Watch,
+        access: RequiredAccess::Right(Right::Read),
+        parameter_groups: &[KEY, &["since"]],
+        headers: &[HeaderSpec {
             name: "Last-Event-ID",
-            like: "^[0-9]{1,19}$",
-            says: "As `since`: a browser that comes back sends it.",
+            pattern: "^[0-9]{1,19}$",
+            description: "Same as `since`. Browsers send it when they reconnect.",
         }],
         body: None,
-        says: "Follow a strong key: each value as soon as its owners agree on it",
-        answers: &[Answer(
+        description: "Watch a strong key for committed changes",
+        responses: &[ResponseSpec(
             200,
             "text/event-stream",
-            "An event per revision, until one side ends it",
+            "One event per revision, until either side closes the stream",
         )],
     },
     Resource {
         method: Method::Post,
         path: "/v1/buckets/{bucket}/tx",
-        deed: Deed::Transact,
-        needs: Needs::Right(Right::Write),
-        takes: &[&["timeout", "token"]],
+        endpoint: Endpoint::Transact,
+        access: RequiredAccess::Right(Right::Write),
+        parameter_groups: &[&["timeout", "token"]],
         headers: &[IDEMPOTENCY],
-        body: Some(Body::Transaction),
-        says: "Change several strong keys: all, or none",
-        answers: &[Answer(200, JSON, "All are changed")],
+        body: Some(BodyKind::Transaction),
+        description: "Update several strong keys atomically",
+        responses: &[ResponseSpec(200, JSON, "The transaction was committed")],
     },
     Resource {
         method: Method::Post,
         path: "/v1/buckets/{bucket}/many",
-        deed: Deed::Many,
-        needs: Needs::Right(Right::Read), // and to write, if it has a change
-        takes: &[QUORUM],
+        endpoint: Endpoint::Many,
+        access: RequiredAccess::Right(Right::Read), // changes also require the write permission
+        parameter_groups: &[QUORUM],
         headers: &[],
-        body: Some(Body::Many),
-        says: "Change and read up to 256 keys, each by itself",
-        answers: &[Answer(200, JSON, "A document or a problem for each key")],
+        body: Some(BodyKind::Many),
+        description: "Write and read up to 256 keys independently",
+        responses: &[ResponseSpec(200, JSON, "A document or a problem for each key")],
     },
-    about("/v1/buckets", Deed::Buckets, "The buckets that the token may read"),
+    cluster_resource("/v1/buckets", Endpoint::Buckets, "List the buckets that the token may read"),
     Resource {
-        needs: Needs::Right(Right::Read),
-        takes: &[QUORUM, KEY],
-        ..about(
+        access: RequiredAccess::Right(Right::Read),
+        parameter_groups: &[QUORUM, KEY],
+        ..cluster_resource(
             "/v1/explain/{bucket}/{key}",
-            Deed::Explain,
-            "What would happen to a request about a key, and why",
+            Endpoint::Explain,
+            "Explain the routing and fault tolerance of a request for a key",
         )
     },
-    about("/v1/status", Deed::Status, "How the nodes are, each asked itself"),
-    about("/v1/ring", Deed::Ring, "The members and how much each owns"),
+    cluster_resource("/v1/status", Endpoint::Status, "Get the status of all nodes"),
+    cluster_resource("/v1/ring", Endpoint::Ring, "List the members and their partition ownership"),
     Resource {
-        takes: &[&["node"]],
-        answers: &[Answer(200, "text/plain", "In the text format of Prometheus")],
-        ..about("/metrics", Deed::Metrics, "Metrics of all nodes, or of one")
+        parameter_groups: &[&["node"]],
+        responses: &[ResponseSpec(200, "text/plain", "Metrics in the Prometheus text format")],
+        ..cluster_resource(
+            "/metrics",
+            Endpoint::Metrics,
+            "Get the metrics of all nodes or of one node",
+        )
     },
-    about("/targets", Deed::Targets, "All nodes, for Prometheus' `http_sd_configs`"),
+    cluster_resource(
+        "/targets",
+        Endpoint::Targets,
+        "List scrape targets for Prometheus `http_sd_configs`",
+    ),
     Resource {
-        needs: Needs::Nothing,
-        answers: &[Answer(200, "text/plain", "It does")],
-        ..about("/livez", Deed::Live, "Whether this door runs")
+        access: RequiredAccess::Public,
+        responses: &[ResponseSpec(200, "text/plain", "The gateway is running")],
+        ..cluster_resource("/livez", Endpoint::Live, "Liveness check")
     },
     Resource {
-        needs: Needs::Nothing,
-        takes: &[&["node"]],
-        answers: &[Answer(200, "text/plain", "It would")],
-        ..about(
+        access: RequiredAccess::Public,
+        parameter_groups: &[&["node"]],
+        responses: &[ResponseSpec(200, "text/plain", "The cluster is ready")],
+        ..cluster_resource(
             "/readyz",
-            Deed::Ready,
-            "Whether a request with the defaults would be answered; 503 says why not",
+            Endpoint::Ready,
+            "Readiness check: returns 503 with the reason if the default quorum is unavailable",
         )
     },
-    Resource { needs: Needs::Nothing, ..about("/openapi.json", Deed::OpenApi, "This description") },
+    Resource {
+        access: RequiredAccess::Public,
+        ..cluster_resource("/openapi.json", Endpoint::OpenApi, "Get this OpenAPI document")
+    },
 ];
 
-/// What reads nothing but what is known of the cluster.
-const fn about(path: &'static str, deed: Deed, says: &'static str) -> Resource {
+/// Defines a GET resource that returns cluster information.
+const fn cluster_resource(
+    path: &'static str,
+    endpoint: Endpoint,
+    description: &'static str,
+) -> Resource {
     Resource {
         method: Method::Get,
         path,
-        deed,
-        needs: Needs::Token,
-        takes: &[],
+        endpoint,
+        access: RequiredAccess::Token,
+        parameter_groups: &[],
         headers: &[],
         body: None,
-        says,
-        answers: &[Answer(200, JSON, "As `atoll -o json` prints it")],
+        description,
+        responses: &[ResponseSpec(200, JSON, "The same document as `atoll -o json`")],
     }
 }
 
 impl Resource {
-    /// All names of choices in its query.
-    pub(crate) fn choices(&self) -> Vec<&'static str> {
-        self.takes.concat()
+    /// Returns the names of all accepted query parameters.
+    pub(crate) fn parameters(&self) -> Vec<&'static str> {
+        self.parameter_groups.concat()
     }
 }

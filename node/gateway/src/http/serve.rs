@@ -1,11 +1,12 @@
-//! The socket: what strangers can take up is bounded before a request is looked at.
+//! Serves HTTP connections and limits what unauthenticated peers can consume.
 //!
-//! | what | bound | past it |
+//! | resource | limit | when exceeded |
 //! |---|---|---|
-//! | the head of a request | [`HEAD_BYTES_MAX`], within [`HEAD_LIMIT`] | 431; the connection ends |
-//! | an idle connection | [`HEAD_LIMIT`] | it ends |
+//! | request head | [`HEAD_BYTES_MAX`], within [`HEAD_TIMEOUT`] | 431, connection closed |
+//! | idle connection | [`HEAD_TIMEOUT`] | connection closed |
 //!
-//! Connections are bounded in [`crate::listener`], bodies in `request.rs`, streams of events in `door.rs`.
+//! Connections are limited in [`crate::listener`], bodies in `request.rs` and event streams in
+//! `gateway.rs`.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -19,45 +20,56 @@ use hyper_util::{
 use tokio::{net::TcpListener, sync::watch};
 
 use crate::{
-    http::Door,
+    http::HttpGateway,
     listener::{Socket, accept},
 };
 
-/// Longest head of a request: a key of 1 KiB is three times as long when it is escaped, and a context may have 8 KiB.
+/// The maximum size of a request head. A 1 KiB key triples in size when escaped, and a context may
+/// be 8 KiB.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
-/// How long a head may take to arrive, from the end of the request before.
-const HEAD_LIMIT: Duration = Duration::from_secs(60);
+/// The timeout for receiving a request head, measured from the end of the previous request.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Said to whoever is one too many.
-const FULL: &[u8] =
+/// The response sent when the connection limit is reached.
+const TOO_MANY_CONNECTIONS: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
-/// Answers requests until `stop`. Then it takes no new ones, ends streams of events, and gives the others a moment.
+/// Serves requests until `stop` completes. It then stops accepting connections, ends event streams
+/// and waits briefly for requests in progress.
 ///
 /// The futures are boxed so that the gateway is compiled in this crate, which is optimized, and not
 /// in the caller's.
-pub fn serve(door: Arc<Door>, listener: TcpListener, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, ()> {
-    let router = door.clone().router();
-    let closing = door.closing.subscribe();
-    let serve = move |socket| connection(socket, router, closing);
-    Box::pin(
-        async move { accept(listener, door.https.clone(), FULL, &door.closing, stop, serve).await },
-    )
+pub fn serve(
+    gateway: Arc<HttpGateway>,
+    listener: TcpListener,
+    stop: BoxFuture<'_, ()>,
+) -> BoxFuture<'_, ()> {
+    let router = gateway.clone().router();
+    let closing = gateway.closing.subscribe();
+    let serve = move |socket| serve_connection(socket, router, closing);
+    Box::pin(async move {
+        accept(listener, gateway.https.clone(), TOO_MANY_CONNECTIONS, &gateway.closing, stop, serve)
+            .await
+    })
 }
 
-/// One connection, from its first request to its last.
-async fn connection(socket: Box<dyn Socket>, router: Router, mut closing: watch::Receiver<bool>) {
-    let served = http1::Builder::new()
+/// Serves all requests on one connection.
+async fn serve_connection(
+    socket: Box<dyn Socket>,
+    router: Router,
+    mut closing: watch::Receiver<bool>,
+) {
+    let connection_future = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_LIMIT)
+        .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(socket), TowerToHyperService::new(router));
-    let mut served = pin!(served);
-    // that a caller goes away, or speaks no HTTP, is his affair
+    let mut connection_future = pin!(connection_future);
+    // disconnects and protocol errors affect only this client
     tokio::select! { biased;
-        _ = served.as_mut() => return,
-        _ = closing.wait_for(|closes| *closes) => served.as_mut().graceful_shutdown(),
+        _ = connection_future.as_mut() => return,
+        _ = closing.wait_for(|is_closing| *is_closing) => connection_future.as_mut().graceful_shutdown(),
     }
-    let _ = served.await;
+    let _ = connection_future.await;
 }

@@ -1,4 +1,4 @@
-//! Several strong keys changed as one.
+//! Atomic transactions on several strong keys.
 //!
 //! ```text
 //!   {"changes": [{"key": "ann", "increment": -30, "if-at-least": 30},
@@ -8,109 +8,121 @@
 //!                {"key": "closed", "if-absent": true}]}
 //! ```
 //!
-//! The last changes nothing and is there for its condition. Conditions have the names of the command line's.
+//! The last entry changes nothing and only checks a condition. Conditions have the same names as on
+//! the command line.
 
 use std::time::Duration;
 
-use atoll_client::{Condition, Kind, Options, Transaction};
-use atoll_output::{choices::parse_context, key::transacted, name::Name};
+use atoll_client::{ChangeCondition, Kind, Options, Transaction};
+use atoll_output::{key::transaction_result, name::ByteName, options::parse_context};
 use axum::{http::StatusCode, response::Response};
 use serde::Deserialize;
 
 use crate::http::{
     keys::document,
-    operation::{Number, Text, Yes},
-    problem::{Asked, Problem},
-    request::Request,
+    operation::{JsonBytes, JsonInteger, TrueOnly},
+    problem::{HttpProblem, RequestKind},
+    request::GatewayRequest,
 };
 
-/// For a transaction of which nobody says how long it may take, as on the command line.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// The default transaction timeout, the same as on the command line.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Changes {
-    changes: Vec<Change>,
+struct TransactionRequest {
+    changes: Vec<TransactionEntry>,
 }
 
-/// One key: what becomes of it, and what must be so.
+/// The change and condition for one key.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct Change {
-    key: Text,
-    put: Option<Text>,
-    increment: Option<Number<i64>>,
-    delete: Option<Yes>,
-    if_revision: Option<Number<u64>>,
-    if_absent: Option<Yes>,
-    if_value: Option<Text>,
-    if_at_least: Option<Number<i64>>,
-    /// Of a read of this key before the first attempt; see [`Transaction::having_read`].
+struct TransactionEntry {
+    key: JsonBytes,
+    put: Option<JsonBytes>,
+    increment: Option<JsonInteger<i64>>,
+    delete: Option<TrueOnly>,
+    if_revision: Option<JsonInteger<u64>>,
+    if_absent: Option<TrueOnly>,
+    if_value: Option<JsonBytes>,
+    if_at_least: Option<JsonInteger<i64>>,
+    /// The context from a read of this key before the first attempt; see
+    /// [`Transaction::with_read_context`].
     context: Option<String>,
 }
 
-/// POST of a transaction.
-pub(crate) async fn commit(request: &Request) -> Result<Response, Problem> {
+/// Handles the POST request of a transaction.
+pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpProblem> {
     if request.bucket().kind != Kind::Strong {
-        let detail = "a transaction needs a strong bucket: elsewhere each key is changed by itself";
-        return Err(Problem::new(StatusCode::CONFLICT, "wrong kind", detail));
+        let detail = "transactions require a strong bucket";
+        return Err(HttpProblem::new(StatusCode::CONFLICT, "wrong kind", detail));
     }
-    let Changes { changes } = serde_json::from_slice(&request.body.bytes).map_err(|error| {
-        let detail = format!(
-            "a transaction is {{\"changes\": [{{\"key\": \"a\", \"put\": \"b\"}}, …]}}: {error}"
-        );
-        Problem::bad_request(detail)
-    })?;
+    let TransactionRequest { changes } =
+        serde_json::from_slice(&request.body.bytes).map_err(|error| {
+            let detail = format!(
+                "invalid transaction; expected {{\"changes\": [{{\"key\": \"a\", \"put\": \
+                 \"b\"}}, …]}}: {error}"
+            );
+            HttpProblem::bad_request(detail)
+        })?;
     let options = request.options()?;
-    let options = Options { timeout: options.timeout.or(Some(TIMEOUT)), ..options };
-    let keys: Vec<Name> = changes.iter().map(|change| Name::from(&change.key.0)).collect();
-    let transaction = request.door.client.transaction();
+    let options = Options { timeout: options.timeout.or(Some(DEFAULT_TIMEOUT)), ..options };
+    let keys: Vec<ByteName> = changes.iter().map(|change| ByteName::from(&change.key.0)).collect();
+    let transaction = request.gateway.client.transaction();
     let transaction =
-        changes.into_iter().try_fold(transaction, add).map_err(Problem::bad_request)?;
-    let agreed = transaction.commit(&options).await;
-    let agreed = agreed.map_err(|error| Problem::of(Asked::Write, &error))?;
-    Ok(document(&transacted(keys.iter().zip(&agreed))))
+        changes.into_iter().try_fold(transaction, add).map_err(HttpProblem::bad_request)?;
+    let outcomes = transaction.commit(&options).await;
+    let outcomes = outcomes.map_err(|error| HttpProblem::from_error(RequestKind::Write, &error))?;
+    Ok(document(&transaction_result(keys.iter().zip(&outcomes))))
 }
 
-fn add(mut transaction: Transaction<'_>, change: Change) -> Result<Transaction<'_>, String> {
-    let Change { key: Text(key), put, increment, delete, .. } = &change;
+fn add(
+    mut transaction: Transaction<'_>,
+    change: TransactionEntry,
+) -> Result<Transaction<'_>, String> {
+    let TransactionEntry { key: JsonBytes(key), put, increment, delete, .. } = &change;
     let condition = change.condition()?;
     if let Some(context) = &change.context {
-        let context = parse_context(context).map_err(|why| format!("`context`: {why}"))?;
-        transaction = transaction.having_read(&context);
+        let context = parse_context(context).map_err(|reason| format!("`context`: {reason}"))?;
+        transaction = transaction.with_read_context(&context);
     }
     let transaction = match (put, increment, delete) {
-        (Some(Text(value)), None, None) => transaction.put(key, value.clone()),
-        (None, Some(Number(by)), None) => transaction.add(key, *by),
-        (None, None, Some(Yes)) => transaction.delete(key),
-        (None, None, None) if condition != Condition::None => {
-            transaction.check(key, Condition::None)
+        (Some(JsonBytes(value)), None, None) => transaction.put(key, value.clone()),
+        (None, Some(JsonInteger(by)), None) => transaction.add(key, *by),
+        (None, None, Some(TrueOnly)) => transaction.delete(key),
+        (None, None, None) if condition != ChangeCondition::None => {
+            transaction.check(key, ChangeCondition::None)
         }
         (None, None, None) => {
-            return Err(format!("`{}` has neither a change nor a condition", Name::from(key)));
+            return Err(format!(
+                "key `{}` has neither a change nor a condition",
+                ByteName::from(key)
+            ));
         }
         _ => {
             return Err(format!(
-                "`{}` is changed in one way: put, increment or delete",
-                Name::from(key)
+                "key `{}` can have only one of put, increment and delete",
+                ByteName::from(key)
             ));
         }
     };
     Ok(transaction.only_if(condition))
 }
 
-impl Change {
-    fn condition(&self) -> Result<Condition, String> {
+impl TransactionEntry {
+    fn condition(&self) -> Result<ChangeCondition, String> {
         let all = [
-            self.if_revision.map(|Number(revision)| Condition::Revision(revision)),
-            self.if_absent.map(|Yes| Condition::Absent),
-            self.if_value.as_ref().map(|Text(value)| Condition::value(value)),
-            self.if_at_least.map(|Number(least)| Condition::AtLeast(least)),
+            self.if_revision.map(|JsonInteger(revision)| ChangeCondition::Revision(revision)),
+            self.if_absent.map(|TrueOnly| ChangeCondition::Absent),
+            self.if_value.as_ref().map(|JsonBytes(value)| ChangeCondition::value(value)),
+            self.if_at_least.map(|JsonInteger(min)| ChangeCondition::AtLeast(min)),
         ];
         let mut given = all.into_iter().flatten();
         match (given.next(), given.next()) {
             (condition, None) => Ok(condition.unwrap_or_default()),
-            _ => Err(format!("`{}` has one condition at most", Name::from(&self.key.0))),
+            _ => {
+                Err(format!("key `{}` can have at most one condition", ByteName::from(&self.key.0)))
+            }
         }
     }
 }

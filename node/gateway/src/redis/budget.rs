@@ -1,53 +1,54 @@
-//! The memory budget of a door: one bound on what all connections hold together.
+//! The memory budget that all connections of a gateway share.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::redis::error::{Error, Result};
+use crate::redis::error::{RedisError, RedisResult};
 
-/// Most bytes of buffers, queued commands and loaded values in the whole door.
-const DOOR_BYTES_MAX: usize = 512 << 20;
+/// The maximum total size of buffers, queued commands and loaded values in the gateway.
+const GATEWAY_BYTES_MAX: usize = 512 << 20;
 
-/// Most bytes that one connection buffers, or one command loads.
+/// The maximum size that one connection buffers or one command loads.
 pub(crate) const HOLDER_BYTES_MAX: usize = 64 << 20;
 
-/// What each holder may have for free, so that small commands go on while large ones exhaust the budget.
+/// The allowance that is not charged to the budget, so that small commands still run when large
+/// ones have exhausted it.
 const FREE_BYTES: usize = 64 << 10;
 
 #[derive(Default)]
-pub(crate) struct Budget {
+pub(crate) struct MemoryBudget {
     used: AtomicUsize,
 }
 
-/// One holder's part of the budget. Dropping it gives that back.
-pub(crate) struct Reservation<'a> {
-    budget: &'a Budget,
+/// A share of the budget, which is released on drop.
+pub(crate) struct MemoryReservation<'a> {
+    budget: &'a MemoryBudget,
     charged: usize,
 }
 
-impl Budget {
-    pub(crate) fn reserve(&self) -> Reservation<'_> {
-        Reservation { budget: self, charged: 0 }
+impl MemoryBudget {
+    pub(crate) fn reserve(&self) -> MemoryReservation<'_> {
+        MemoryReservation { budget: self, charged: 0 }
     }
 }
 
-impl Reservation<'_> {
-    /// Says how many bytes the holder has now. Shrinking never fails.
-    pub(crate) fn resize(&mut self, bytes: usize) -> Result<()> {
+impl MemoryReservation<'_> {
+    /// Sets the reserved size. Shrinking never fails.
+    pub(crate) fn resize(&mut self, bytes: usize) -> RedisResult<()> {
         if bytes > HOLDER_BYTES_MAX {
-            return Err(Error::too_much());
+            return Err(RedisError::too_large());
         }
         let charged = bytes.saturating_sub(FREE_BYTES);
         let fits =
-            |used| Some(used - self.charged + charged).filter(|used| *used <= DOOR_BYTES_MAX);
+            |used| Some(used - self.charged + charged).filter(|used| *used <= GATEWAY_BYTES_MAX);
         if self.budget.used.fetch_update(Relaxed, Relaxed, fits).is_err() {
-            return Err(Error::new("OOM other connections use all memory of this door; try again"));
+            return Err(RedisError::new("OOM the gateway's memory budget is exhausted; try again"));
         }
         self.charged = charged;
         Ok(())
     }
 }
 
-impl Drop for Reservation<'_> {
+impl Drop for MemoryReservation<'_> {
     fn drop(&mut self) {
         self.budget.used.fetch_sub(self.charged, Relaxed);
     }
@@ -58,8 +59,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_budget_refuses_large_holders_until_one_leaves() {
-        let budget = Budget::default();
+    fn exhausted_budget_rejects_large_reservations_until_one_is_released() {
+        let budget = MemoryBudget::default();
         assert!(budget.reserve().resize(HOLDER_BYTES_MAX + 1).is_err());
         let mut holders: Vec<_> = (0..8).map(|_| budget.reserve()).collect();
         assert!(holders.iter_mut().all(|holder| holder.resize(HOLDER_BYTES_MAX).is_ok()));

@@ -1,6 +1,8 @@
-//! What a command is, and a call of one. [`table`] lists them all; the other modules have what they do.
+//! Command definitions and invocations. [`table`] lists all commands, and the other modules
+//! implement them.
 //!
-//! The function of a command gets the arguments behind its name. The table has checked their number, so it may index them.
+//! A command's function receives the arguments after its name. Their number has been checked
+//! against the table, so it may index them.
 
 mod client;
 mod collections;
@@ -20,129 +22,141 @@ use bytes::Bytes;
 
 use crate::redis::{
     arguments::integer,
-    error::{Error, Result},
-    keys::Keys,
-    reply::Reply,
-    session::Session,
+    error::{RedisError, RedisResult},
+    keys::KeySet,
+    reply::RespReply,
+    session::RedisSession,
 };
-use listing::Listing;
+use listing::ListingCommand;
 
-pub(crate) struct Command {
+pub(crate) struct CommandSpec {
     pub(crate) name: &'static str,
-    /// As COMMAND tells it: the number of words, the name included. Negative: at least so many.
+    /// The arity as COMMAND reports it: the number of arguments including the name. A negative
+    /// value is a minimum.
     arity: i8,
-    pub(crate) action: Action,
+    pub(crate) action: CommandAction,
 }
 
-type OnSession = fn(&mut Session<'_>, &[Bytes]) -> Result<Reply>;
-type OnKeys = fn(&mut Keys<'_>, &[Bytes]) -> Result<Reply>;
+type SessionHandler = fn(&mut RedisSession<'_>, &[Bytes]) -> RedisResult<RespReply>;
+type DataHandler = fn(&mut KeySet<'_>, &[Bytes]) -> RedisResult<RespReply>;
 
 #[derive(Clone, Copy)]
-pub(crate) enum Action {
-    /// Concerns the connection, and needs no token.
-    Open(OnSession),
-    Session(OnSession),
-    Stateless(fn(&[Bytes]) -> Result<Reply>),
-    /// Reads or changes the keys that it names. If it fails, it has edited none.
-    Data(Access, KeysAt, OnKeys),
-    Listing(Listing),
-    Transaction(Transaction),
+pub(crate) enum CommandAction {
+    /// A connection command that requires no token.
+    Unauthenticated(SessionHandler),
+    Session(SessionHandler),
+    Stateless(fn(&[Bytes]) -> RedisResult<RespReply>),
+    /// Reads or writes the keys in its arguments. A failed command edits none of them.
+    Data(KeyAccess, KeyPositions, DataHandler),
+    Listing(ListingCommand),
+    Transaction(TransactionCommand),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+pub(crate) enum KeyAccess {
     Read,
     /// A write that merges with concurrent ones.
     Write,
-    /// A write that depends on what it has read: strong buckets only.
+    /// A write that depends on the value it read. Requires a strong bucket.
     Ordered,
 }
 
-/// Which arguments are keys.
+/// The positions of the keys among the arguments.
 #[derive(Clone, Copy)]
-pub(crate) enum KeysAt {
+pub(crate) enum KeyPositions {
     First,
     FirstTwo,
     All,
     EveryOther,
-    /// The argument at this index says how many keys follow it.
+    /// The argument at this index is the number of keys that follow it.
     Counted(usize),
 }
 
 #[derive(Clone, Copy)]
-pub(crate) enum Transaction {
+pub(crate) enum TransactionCommand {
     Multi,
     Exec,
     Discard,
     Watch,
 }
 
-/// A command with as many arguments as it takes.
-pub(crate) struct Call {
-    pub(crate) command: &'static Command,
-    words: Vec<Bytes>,
+/// An invocation of a command with a valid number of arguments.
+pub(crate) struct CommandCall {
+    pub(crate) command: &'static CommandSpec,
+    argv: Vec<Bytes>,
     pub(crate) options: Options,
-    /// Its number in its connection.
+    /// The sequence number within the connection.
     pub(crate) sequence: u64,
 }
 
-impl Command {
-    /// What the token must allow in the selected database.
+impl CommandSpec {
+    /// Returns the permission that the token needs on the selected database.
     pub(crate) fn right(&self) -> Option<Right> {
         match self.action {
-            Action::Listing(Listing::Flush | Listing::Purge) => Some(Right::Manage),
-            Action::Data(Access::Write | Access::Ordered, ..) => Some(Right::Write),
-            Action::Data(Access::Read, ..)
-            | Action::Listing(_)
-            | Action::Transaction(Transaction::Watch) => Some(Right::Read),
-            Action::Open(_)
-            | Action::Session(_)
-            | Action::Stateless(_)
-            | Action::Transaction(_) => None,
+            CommandAction::Listing(ListingCommand::Flush | ListingCommand::Purge) => {
+                Some(Right::Manage)
+            }
+            CommandAction::Data(KeyAccess::Write | KeyAccess::Ordered, ..) => Some(Right::Write),
+            CommandAction::Data(KeyAccess::Read, ..)
+            | CommandAction::Listing(_)
+            | CommandAction::Transaction(TransactionCommand::Watch) => Some(Right::Read),
+            CommandAction::Unauthenticated(_)
+            | CommandAction::Session(_)
+            | CommandAction::Stateless(_)
+            | CommandAction::Transaction(_) => None,
         }
     }
 
     pub(crate) fn is_never_queued(&self) -> bool {
-        matches!(self.action, Action::Transaction(_)) || matches!(self.name, "QUIT" | "RESET")
+        matches!(self.action, CommandAction::Transaction(_))
+            || matches!(self.name, "QUIT" | "RESET")
     }
 }
 
-impl Call {
-    pub(crate) fn new(words: Vec<Bytes>, options: Options, sequence: u64) -> Result<Call> {
-        let command = table::find(words.first().ok_or(Error::SYNTAX)?)?;
-        let least = usize::from(command.arity.unsigned_abs());
-        if words.len() < least || (command.arity > 0 && words.len() > least) {
-            return Err(Error::arity(command.name));
+impl CommandCall {
+    pub(crate) fn new(
+        argv: Vec<Bytes>,
+        options: Options,
+        sequence: u64,
+    ) -> RedisResult<CommandCall> {
+        let command = table::find(argv.first().ok_or(RedisError::SYNTAX)?)?;
+        let min = usize::from(command.arity.unsigned_abs());
+        if argv.len() < min || (command.arity > 0 && argv.len() > min) {
+            return Err(RedisError::arity(command.name));
         }
-        Ok(Call { command, words, options, sequence })
+        Ok(CommandCall { command, argv, options, sequence })
     }
 
     pub(crate) fn arguments(&self) -> &[Bytes] {
-        &self.words[1..]
+        &self.argv[1..]
     }
 
     pub(crate) fn keys(&self) -> StepBy<Iter<'_, Bytes>> {
         let arguments = self.arguments();
-        let Action::Data(_, at, _) = self.command.action else { return [].iter().step_by(1) };
-        let (keys, step) = match at {
-            KeysAt::First => (&arguments[..1], 1),
-            KeysAt::FirstTwo => (&arguments[..2], 1),
-            KeysAt::All => (arguments, 1),
-            KeysAt::EveryOther => (arguments, 2),
-            KeysAt::Counted(index) => (counted_keys(&arguments[index..]).unwrap_or_default().0, 1),
+        let CommandAction::Data(_, positions, _) = self.command.action else {
+            return [].iter().step_by(1);
+        };
+        let (keys, step) = match positions {
+            KeyPositions::First => (&arguments[..1], 1),
+            KeyPositions::FirstTwo => (&arguments[..2], 1),
+            KeyPositions::All => (arguments, 1),
+            KeyPositions::EveryOther => (arguments, 2),
+            KeyPositions::Counted(index) => {
+                (counted_keys(&arguments[index..]).unwrap_or_default().0, 1)
+            }
         };
         keys.iter().step_by(step)
     }
 
-    pub(crate) fn is_on_data(&self) -> bool {
-        matches!(self.command.action, Action::Data(..))
+    pub(crate) fn is_data_command(&self) -> bool {
+        matches!(self.command.action, CommandAction::Data(..))
     }
 
     pub(crate) fn writes(&self) -> bool {
         self.command.right() > Some(Right::Read)
     }
 
-    /// The key and the step, if it is a well-formed increment of a string.
+    /// Returns the key and the amount if this is a well-formed increment of a string.
     pub(crate) fn increment(&self) -> Option<(&Bytes, i64)> {
         match (self.command.name, self.arguments()) {
             ("INCR", [key]) => Some((key, 1)),
@@ -153,23 +167,23 @@ impl Call {
         }
     }
 
-    /// Runs it on keys in memory, among which are all of [`Call::keys`].
-    pub(crate) fn run(&self, keys: &mut Keys<'_>) -> Result<Reply> {
+    /// Runs the command on keys in memory, which must include all of [`CommandCall::keys`].
+    pub(crate) fn run(&self, keys: &mut KeySet<'_>) -> RedisResult<RespReply> {
         match self.command.action {
-            Action::Data(access, _, run) => {
-                if access == Access::Ordered {
-                    keys.need_order(self.command.name)?;
+            CommandAction::Data(access, _, run) => {
+                if access == KeyAccess::Ordered {
+                    keys.require_strong(self.command.name)?;
                 }
                 run(keys, self.arguments())
             }
-            Action::Stateless(run) => run(self.arguments()),
+            CommandAction::Stateless(run) => run(self.arguments()),
             _ => unreachable!("{} is neither queued nor sent to a store", self.command.name),
         }
     }
 }
 
 /// Splits `numkeys key... rest...` into the keys and the rest.
-fn counted_keys(arguments: &[Bytes]) -> Result<(&[Bytes], &[Bytes])> {
+fn counted_keys(arguments: &[Bytes]) -> RedisResult<(&[Bytes], &[Bytes])> {
     let split = arguments[1..].split_at_checked(integer(&arguments[0])?);
-    split.ok_or(Error::new("ERR Number of keys can't be greater than number of args"))
+    split.ok_or(RedisError::new("ERR Number of keys can't be greater than number of args"))
 }

@@ -1,69 +1,72 @@
-//! Error replies. Clients match on their text, so it is Redis's own wherever Redis has the same error.
+//! Error replies. Clients match on the text, so errors that Redis also has use its wording.
 
 use std::{borrow::Cow, fmt::Display};
 
-use atoll_client::{Effect, ErrorCode, RequestError};
+use atoll_client::{ErrorCode, RequestError, WriteEffect};
 
 use crate::redis::budget::HOLDER_BYTES_MAX;
 
-pub(crate) type Result<T> = std::result::Result<T, Error>;
+pub(crate) type RedisResult<T> = std::result::Result<T, RedisError>;
 
-/// A code in capitals, then a sentence.
+/// An error reply: an upper-case code followed by a message.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Error(pub(crate) Cow<'static, str>);
+pub(crate) struct RedisError(pub(crate) Cow<'static, str>);
 
-impl Error {
-    pub(crate) const SYNTAX: Error = Error::new("ERR syntax error");
-    pub(crate) const NO_INTEGER: Error = Error::new("ERR value is not an integer or out of range");
-    pub(crate) const OVERFLOW: Error = Error::new("ERR increment or decrement would overflow");
-    pub(crate) const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
-    pub(crate) const WRONG_TYPE: Error =
-        Error::new("WRONGTYPE Operation against a key holding the wrong kind of value");
+impl RedisError {
+    pub(crate) const SYNTAX: RedisError = RedisError::new("ERR syntax error");
+    pub(crate) const NOT_AN_INTEGER: RedisError =
+        RedisError::new("ERR value is not an integer or out of range");
+    pub(crate) const OVERFLOW: RedisError =
+        RedisError::new("ERR increment or decrement would overflow");
+    pub(crate) const NO_AUTH: RedisError = RedisError::new("NOAUTH Authentication required.");
+    pub(crate) const WRONG_TYPE: RedisError =
+        RedisError::new("WRONGTYPE Operation against a key holding the wrong kind of value");
 
-    pub(crate) const fn new(text: &'static str) -> Error {
-        Error(Cow::Borrowed(text))
+    pub(crate) const fn new(text: &'static str) -> RedisError {
+        RedisError(Cow::Borrowed(text))
     }
 
-    pub(crate) fn arity(command: &str) -> Error {
+    pub(crate) fn arity(command: &str) -> RedisError {
         format!("ERR wrong number of arguments for '{}' command", command.to_lowercase()).into()
     }
 
-    /// Redis would do it, and Atoll does not.
-    pub(crate) fn refused(why: impl Display) -> Error {
-        format!("ERR ATOLL {why}; see docs/redis.md").into()
+    /// Creates the error for a request that Redis supports but Atoll does not.
+    pub(crate) fn unsupported(reason: impl Display) -> RedisError {
+        format!("ERR ATOLL {reason}; see docs/redis.md").into()
     }
 
-    pub(crate) fn too_much() -> Error {
+    pub(crate) fn too_large() -> RedisError {
         let mib = HOLDER_BYTES_MAX >> 20;
-        Error::refused(format_args!(
-            "more than {mib} MiB at once: use fewer keys, or shorter pipelines"
+        RedisError::unsupported(format_args!(
+            "the request needs more than {mib} MiB: use fewer keys or shorter pipelines"
         ))
     }
 
-    /// A write failed and may have left something behind. No client library retries this code by itself.
-    pub(crate) fn uncertain(why: impl Display) -> Error {
-        format!("UNCERTAIN {why}; the write may have been applied: read before you repeat it")
+    /// Creates the error for a failed write that may have been applied. No client library retries
+    /// this code automatically.
+    pub(crate) fn uncertain(reason: impl Display) -> RedisError {
+        format!("UNCERTAIN {reason}; the write may have been applied: read the key before retrying")
             .into()
     }
 
-    pub(crate) fn of_write(error: RequestError) -> Error {
+    pub(crate) fn from_write(error: RequestError) -> RedisError {
         match error.effect() {
-            Effect::NotApplied => Error::of_read(error),
-            Effect::Applied(_) | Effect::Unknown => Error::uncertain(error),
+            WriteEffect::NotApplied => RedisError::from_read(error),
+            WriteEffect::Applied(_) | WriteEffect::Unknown => RedisError::uncertain(error),
         }
     }
 
-    /// A request failed and has changed nothing.
-    pub(crate) fn of_read(error: RequestError) -> Error {
+    /// Converts the error of a request that had no effect.
+    pub(crate) fn from_read(error: RequestError) -> RedisError {
         let code = match &error {
             RequestError::Failed(failure) => match failure.code {
                 ErrorCode::NotPermitted => "NOPERM",
                 ErrorCode::TransactionAborted => "TRYAGAIN",
-                // below 100 the caller should act, from 100 on the cluster is in trouble
+                // codes below 100 are client errors; the others are cluster failures
                 code if code.number() >= 100 => "TRYAGAIN",
                 _ => "ERR ATOLL",
             },
-            RequestError::HeldBack
+            RequestError::Throttled
             | RequestError::Unreachable { .. }
             | RequestError::TimedOut { .. }
             | RequestError::Lost { .. } => "TRYAGAIN",
@@ -73,8 +76,8 @@ impl Error {
     }
 }
 
-impl From<String> for Error {
-    fn from(text: String) -> Error {
-        Error(text.into())
+impl From<String> for RedisError {
+    fn from(text: String) -> RedisError {
+        RedisError(text.into())
     }
 }

@@ -1,10 +1,11 @@
-//! Glob patterns as KEYS and SCAN take them: `*`, `?`, `[a-z]`, `[^abc]`, and `\` before a byte that stands for itself.
+//! Glob patterns for KEYS and SCAN: `*`, `?`, `[a-z]`, `[^abc]`, and `\` to escape a byte.
 //!
-//! Only the last `*` is ever tried again, so a match takes at most pattern × name steps, and no recursion.
+//! Only the last `*` is backtracked, so a match takes at most pattern × name steps and needs no
+//! recursion.
 
-use crate::redis::error::{Error, Result};
+use crate::redis::error::{RedisError, RedisResult};
 
-/// Longest pattern. With names of 1 KiB it bounds a match to a fraction of a millisecond.
+/// The maximum pattern length. With 1 KiB names it limits a match to a fraction of a millisecond.
 const PATTERN_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Copy)]
@@ -13,16 +14,18 @@ pub(crate) struct Glob<'a>(&'a [u8]);
 impl<'a> Glob<'a> {
     pub(crate) const ALL: Glob<'static> = Glob(b"*");
 
-    pub(crate) fn new(pattern: &'a [u8]) -> Result<Self> {
+    pub(crate) fn new(pattern: &'a [u8]) -> RedisResult<Self> {
         if pattern.len() > PATTERN_BYTES_MAX {
-            return Err(Error::refused(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes")));
+            return Err(RedisError::unsupported(format!(
+                "the pattern exceeds the limit of {PATTERN_BYTES_MAX} bytes"
+            )));
         }
         Ok(Glob(pattern))
     }
 
     pub(crate) fn matches(self, mut name: &[u8]) -> bool {
         let mut pattern = self.0;
-        // what follows the last star, and where in the name that is tried next
+        // the pattern from the last star, and the position in the name to retry from
         let mut retry = None;
         while let [byte, name_rest @ ..] = name {
             if let [b'*', rest @ ..] = pattern {
@@ -39,7 +42,7 @@ impl<'a> Glob<'a> {
     }
 }
 
-/// The rest of a pattern whose first item matches `byte`.
+/// Returns the rest of the pattern if its first item matches `byte`.
 fn consume(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     let (mut class, is_negated) = match pattern {
         [] => return None,
@@ -67,7 +70,8 @@ fn consume(pattern: &[u8], byte: u8) -> Option<&[u8]> {
 mod tests {
     use super::*;
 
-    /// The examples of Redis's manual, and a pattern that takes a recursive matcher for ever.
+    /// Covers the examples in the Redis manual, and a pattern that is exponential for a recursive
+    /// matcher.
     #[test]
     fn patterns_match_as_in_redis() {
         let check = |pattern: &str, yes: &str, no: &str| {

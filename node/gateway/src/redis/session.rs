@@ -1,4 +1,4 @@
-//! The state of a connection, and the way of a command through it: authentication, authorization, MULTI, dispatch.
+//! Per-connection state and command processing: authentication, authorization, MULTI and dispatch.
 
 use std::{
     collections::BTreeSet,
@@ -7,79 +7,80 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::tokens::Grant;
+use crate::tokens::TokenGrant;
 use atoll_client::{Kind, Options, QuorumRequest};
 use atoll_wire::Right;
 use bytes::Bytes;
 
 use crate::redis::{
-    Door,
-    arguments::leading_choices,
-    commands::{Action, Call, Transaction},
-    error::{Error, Result},
-    reply::{Protocol, Reply},
+    RedisGateway,
+    arguments::apply_leading_options,
+    commands::{CommandAction, CommandCall, TransactionCommand},
+    error::{RedisError, RedisResult},
+    reply::{RespReply, RespVersion},
     store::{
-        Store,
-        history::History,
-        strong::{Versions, check_key_count},
+        DatabaseHandle,
+        history::ConnectionHistory,
+        strong::{KeyVersions, check_key_count},
     },
 };
 
-/// Most commands between MULTI and EXEC.
+/// The maximum number of commands between MULTI and EXEC.
 const QUEUED_MAX: usize = 1000;
 
-pub(crate) struct Session<'a> {
-    pub(crate) door: &'a Door,
+pub(crate) struct RedisSession<'a> {
+    pub(crate) gateway: &'a RedisGateway,
     pub(crate) id: usize,
-    pub(crate) protocol: Protocol,
-    /// The token, and what it stood for at the last command.
-    pub(crate) login: Option<(String, Arc<Grant>)>,
+    pub(crate) protocol: RespVersion,
+    /// The token, and its grant as of the last command.
+    pub(crate) login: Option<(String, Arc<TokenGrant>)>,
     pub(crate) database: usize,
-    /// The token's defaults, and ATOLL.USE on top of them.
+    /// The token's default options with the ATOLL.USE overrides applied.
     pub(crate) options: Options,
-    pub(crate) labels: Labels,
-    pub(crate) multi: Option<Multi>,
-    pub(crate) watched: Versions,
-    pub(crate) history: Mutex<History>,
+    pub(crate) labels: ClientLabels,
+    pub(crate) multi: Option<QueuedTransaction>,
+    pub(crate) watched: KeyVersions,
+    pub(crate) history: Mutex<ConnectionHistory>,
     pub(crate) has_quit: bool,
     sequence: u64,
 }
 
-/// What the client says about itself.
+/// The names that the client has set with CLIENT SETNAME and SETINFO.
 #[derive(Default)]
-pub(crate) struct Labels {
+pub(crate) struct ClientLabels {
     pub(crate) name: String,
     pub(crate) library: String,
     pub(crate) version: String,
 }
 
-/// The commands since MULTI.
+/// The commands queued since MULTI.
 #[derive(Default)]
-pub(crate) struct Multi {
-    calls: Vec<Call>,
+pub(crate) struct QueuedTransaction {
+    calls: Vec<CommandCall>,
     pub(crate) bytes: usize,
     /// A command could not be queued, so EXEC will fail.
     is_aborted: bool,
-    /// MULTI itself was refused. Clients send their commands without waiting for that reply, and those must not run one by one.
+    /// MULTI itself was rejected. Clients send their commands without waiting for that reply, and
+    /// those must not run individually.
     is_refused: bool,
 }
 
-impl<'a> Session<'a> {
-    pub(crate) fn new(door: &'a Door) -> Self {
-        Session::with_id(door, door.connections_total.fetch_add(1, Relaxed) + 1)
+impl<'a> RedisSession<'a> {
+    pub(crate) fn new(gateway: &'a RedisGateway) -> Self {
+        RedisSession::with_id(gateway, gateway.connections_total.fetch_add(1, Relaxed) + 1)
     }
 
-    pub(crate) fn with_id(door: &'a Door, id: usize) -> Self {
-        Session {
-            door,
+    pub(crate) fn with_id(gateway: &'a RedisGateway, id: usize) -> Self {
+        RedisSession {
+            gateway,
             id,
-            protocol: Protocol::Resp2,
+            protocol: RespVersion::Resp2,
             login: None,
             database: 0,
             options: Options::default(),
-            labels: Labels::default(),
+            labels: ClientLabels::default(),
             multi: None,
-            watched: Versions::new(),
+            watched: KeyVersions::new(),
             history: Mutex::default(),
             has_quit: false,
             sequence: 0,
@@ -87,31 +88,31 @@ impl<'a> Session<'a> {
     }
 
     /// Finds the command, and checks its arity and that the token allows it.
-    pub(crate) fn admit(&mut self, mut words: Vec<Bytes>) -> Result<Call> {
+    pub(crate) fn admit(&mut self, mut argv: Vec<Bytes>) -> RedisResult<CommandCall> {
         self.sequence += 1;
-        self.door.commands_total.fetch_add(1, Relaxed);
-        // each time, so that a revocation reaches connections that are open
+        self.gateway.commands_total.fetch_add(1, Relaxed);
+        // look the token up for every command, so that revocation affects open connections
         self.login = self
             .login
             .take()
-            .and_then(|(token, _)| self.door.tokens.find(&token).map(|grant| (token, grant)));
+            .and_then(|(token, _)| self.gateway.tokens.find(&token).map(|grant| (token, grant)));
         let mut options = self.options.clone();
-        if words[0].eq_ignore_ascii_case(b"ATOLL.WITH") {
-            words = leading_choices(&mut options, &words[1..])?.to_vec();
+        if argv[0].eq_ignore_ascii_case(b"ATOLL.WITH") {
+            argv = apply_leading_options(&mut options, &argv[1..])?.to_vec();
         }
-        let call = Call::new(words, options, self.sequence)?;
-        if matches!(call.command.action, Action::Open(_)) {
+        let call = CommandCall::new(argv, options, self.sequence)?;
+        if matches!(call.command.action, CommandAction::Unauthenticated(_)) {
             return Ok(call);
         }
-        let (_, grant) = self.login.as_ref().ok_or(Error::NO_AUTH)?;
-        let bucket = &self.door.databases[self.database];
+        let (_, grant) = self.login.as_ref().ok_or(RedisError::NO_AUTH)?;
+        let bucket = &self.gateway.databases[self.database];
         match call.command.right().filter(|right| !grant.allows(*right, bucket)) {
             None => Ok(call),
             Some(right) => Err(not_permitted(grant, right, bucket)),
         }
     }
 
-    pub(crate) async fn run_on_data(&self, call: Call) -> Result<Reply> {
+    pub(crate) async fn run_data_command(&self, call: CommandCall) -> RedisResult<RespReply> {
         self.while_permitted(call.command.right(), async {
             self.store(&call).await?.run(&call).await
         })
@@ -122,28 +123,34 @@ impl<'a> Session<'a> {
     async fn while_permitted<T>(
         &self,
         right: Option<Right>,
-        work: impl Future<Output = Result<T>>,
-    ) -> Result<T> {
+        work: impl Future<Output = RedisResult<T>>,
+    ) -> RedisResult<T> {
         self.check_again(right)?;
         let outcome = work.await;
         match self.check_again(right) {
             Ok(()) => outcome,
-            Err(refusal) if right > Some(Right::Read) => Err(Error::uncertain(refusal.0)),
-            Err(refusal) => Err(refusal),
+            Err(denied) if right > Some(Right::Read) => Err(RedisError::uncertain(denied.0)),
+            Err(denied) => Err(denied),
         }
     }
 
-    fn check_again(&self, right: Option<Right>) -> Result<()> {
-        let grant = self.login.as_ref().and_then(|(_, grant)| self.door.tokens.find_again(grant));
-        let (grant, bucket) = (grant.ok_or(Error::NO_AUTH)?, &self.door.databases[self.database]);
+    fn check_again(&self, right: Option<Right>) -> RedisResult<()> {
+        let grant =
+            self.login.as_ref().and_then(|(_, grant)| self.gateway.tokens.find_again(grant));
+        let (grant, bucket) =
+            (grant.ok_or(RedisError::NO_AUTH)?, &self.gateway.databases[self.database]);
         match right.filter(|right| !grant.allows(*right, bucket)) {
             None => Ok(()),
             Some(right) => Err(not_permitted(&grant, right, bucket)),
         }
     }
 
-    /// Runs or queues what [`Session::admit`] returned, while no other command of the connection runs.
-    pub(crate) async fn run_alone(&mut self, admitted: Result<Call>) -> Result<Reply> {
+    /// Runs or queues the result of [`RedisSession::admit`] while no other command of the
+    /// connection runs.
+    pub(crate) async fn run_alone(
+        &mut self,
+        admitted: RedisResult<CommandCall>,
+    ) -> RedisResult<RespReply> {
         if let Some(multi) = &mut self.multi
             && !admitted.as_ref().is_ok_and(|call| call.command.is_never_queued())
         {
@@ -153,92 +160,124 @@ impl<'a> Session<'a> {
         }
         let call = admitted?;
         match call.command.action {
-            Action::Open(run) | Action::Session(run) => run(self, call.arguments()),
-            Action::Stateless(run) => run(call.arguments()),
-            Action::Data(..) => self.run_on_data(call).await,
-            Action::Listing(listing) => {
+            CommandAction::Unauthenticated(run) | CommandAction::Session(run) => {
+                run(self, call.arguments())
+            }
+            CommandAction::Stateless(run) => run(call.arguments()),
+            CommandAction::Data(..) => self.run_data_command(call).await,
+            CommandAction::Listing(listing) => {
                 let run = async { listing.run(&self.store(&call).await?, call.arguments()).await };
                 self.while_permitted(call.command.right(), run).await
             }
-            Action::Transaction(step) => self.transaction(step, &call).await,
+            CommandAction::Transaction(step) => self.transaction(step, &call).await,
         }
     }
 
-    async fn transaction(&mut self, step: Transaction, call: &Call) -> Result<Reply> {
+    async fn transaction(
+        &mut self,
+        step: TransactionCommand,
+        call: &CommandCall,
+    ) -> RedisResult<RespReply> {
         match (step, self.multi.is_some()) {
-            (Transaction::Multi, true) => Err(Error::new("ERR MULTI calls can not be nested")),
-            (Transaction::Watch, true) => Err(Error::new("ERR WATCH inside MULTI is not allowed")),
-            (Transaction::Exec, false) => Err(Error::new("ERR EXEC without MULTI")),
-            (Transaction::Discard, false) => Err(Error::new("ERR DISCARD without MULTI")),
-            (Transaction::Multi, false) => {
-                let outcome = self.strong_store(call).await.map(|_| Reply::OK);
-                self.multi = Some(Multi { is_refused: outcome.is_err(), ..Multi::default() });
+            (TransactionCommand::Multi, true) => {
+                Err(RedisError::new("ERR MULTI calls can not be nested"))
+            }
+            (TransactionCommand::Watch, true) => {
+                Err(RedisError::new("ERR WATCH inside MULTI is not allowed"))
+            }
+            (TransactionCommand::Exec, false) => Err(RedisError::new("ERR EXEC without MULTI")),
+            (TransactionCommand::Discard, false) => {
+                Err(RedisError::new("ERR DISCARD without MULTI"))
+            }
+            (TransactionCommand::Multi, false) => {
+                let outcome = self.strong_store(call).await.map(|_| RespReply::OK);
+                self.multi = Some(QueuedTransaction {
+                    is_refused: outcome.is_err(),
+                    ..QueuedTransaction::default()
+                });
                 outcome
             }
-            (Transaction::Watch, false) => {
+            (TransactionCommand::Watch, false) => {
                 let mut new: BTreeSet<&Bytes> = call.arguments().iter().collect();
                 new.retain(|key| !self.watched.contains_key(*key));
                 check_key_count(self.watched.len() + new.len())?;
                 let versions = self.strong_store(call).await?.load(new).await?.versions();
                 self.watched.extend(versions);
-                Ok(Reply::OK)
+                Ok(RespReply::OK)
             }
-            (Transaction::Discard, true) => {
-                (self.multi, self.watched) = (None, Versions::new());
-                Ok(Reply::OK)
+            (TransactionCommand::Discard, true) => {
+                (self.multi, self.watched) = (None, KeyVersions::new());
+                Ok(RespReply::OK)
             }
-            (Transaction::Exec, true) => {
+            (TransactionCommand::Exec, true) => {
                 let watched = std::mem::take(&mut self.watched);
                 let multi =
                     self.multi.take().filter(|multi| !multi.is_aborted && !multi.is_refused);
-                let multi = multi.ok_or(Error::new(
+                let multi = multi.ok_or(RedisError::new(
                     "EXECABORT Transaction discarded because of previous errors.",
                 ))?;
                 let right = multi.calls.iter().filter_map(|call| call.command.right()).max();
                 let run =
                     async { self.strong_store(call).await?.transact(&multi.calls, &watched).await };
                 let replies = self.while_permitted(right, run).await?;
-                Ok(replies.map_or(Reply::NullArray, Reply::array))
+                Ok(replies.map_or(RespReply::NullArray, RespReply::array))
             }
         }
     }
 
-    async fn store(&self, call: &Call) -> Result<Store<'_>> {
-        let Session { door, history, .. } = self;
-        let name = &door.databases[self.database];
-        let (bucket, definition) = door.client.bucket_named(name).await.map_err(Error::of_read)?;
+    async fn store(&self, call: &CommandCall) -> RedisResult<DatabaseHandle<'_>> {
+        let RedisSession { gateway, history, .. } = self;
+        let name = &gateway.databases[self.database];
+        let (bucket, definition) =
+            gateway.client.bucket_named(name).await.map_err(RedisError::from_read)?;
         let mut options = Options { bucket: Some(name.clone()), ..call.options.clone() };
         if definition.kind == Kind::Strong {
-            options.quorum = QuorumRequest::default(); // always a majority; one token serves all databases
+            // strong buckets always use a majority, and the token's options apply to all databases
+            options.quorum = QuorumRequest::default();
         }
-        Ok(Store { door, bucket, kind: definition.kind, options, history, sequence: call.sequence })
+        Ok(DatabaseHandle {
+            gateway,
+            bucket,
+            kind: definition.kind,
+            options,
+            history,
+            sequence: call.sequence,
+        })
     }
 
-    async fn strong_store(&self, call: &Call) -> Result<Store<'_>> {
+    async fn strong_store(&self, call: &CommandCall) -> RedisResult<DatabaseHandle<'_>> {
         let store = Some(self.store(call).await?).filter(|store| store.kind == Kind::Strong);
-        store.ok_or_else(|| self.door.needs_order(call.command.name))
+        store.ok_or_else(|| self.gateway.strong_required_error(call.command.name))
     }
 }
 
-impl Multi {
-    fn queue(&mut self, call: Call) -> Result<Reply> {
+impl QueuedTransaction {
+    fn queue(&mut self, call: CommandCall) -> RedisResult<RespReply> {
         if self.is_refused {
-            return Err(Error::refused("MULTI was refused, so nothing runs until EXEC or DISCARD"));
+            return Err(RedisError::unsupported(
+                "MULTI was rejected, so commands are ignored until EXEC or DISCARD",
+            ));
         }
-        if !matches!(call.command.action, Action::Data(..) | Action::Stateless(_)) {
-            return Err(Error::new("ERR Command not allowed inside a transaction"));
+        if !matches!(call.command.action, CommandAction::Data(..) | CommandAction::Stateless(_)) {
+            return Err(RedisError::new("ERR Command not allowed inside a transaction"));
         }
         if self.calls.len() == QUEUED_MAX {
-            return Err(Error::refused(format!("a transaction has at most {QUEUED_MAX} commands")));
+            return Err(RedisError::unsupported(format!(
+                "a transaction can have at most {QUEUED_MAX} commands"
+            )));
         }
-        self.bytes += size_of::<Call>() + size_of_val(call.arguments());
+        self.bytes += size_of::<CommandCall>() + size_of_val(call.arguments());
         self.bytes += call.arguments().iter().map(Bytes::len).sum::<usize>();
         self.calls.push(call);
-        Ok(Reply::Status("QUEUED"))
+        Ok(RespReply::Status("QUEUED"))
     }
 }
 
-fn not_permitted(grant: &Grant, right: Right, bucket: &str) -> Error {
-    let way_out = format!("`atoll serve token create NAME --may {right}` makes one that may");
-    format!("NOPERM the token `{}` may not {right} `{bucket}`; {way_out}", grant.name).into()
+fn not_permitted(grant: &TokenGrant, right: Right, bucket: &str) -> RedisError {
+    let remedy = format!("create a token with `atoll serve token create NAME --allow {right}`");
+    format!(
+        "NOPERM token `{}` has no {right} permission on bucket `{bucket}`; {remedy}",
+        grant.name
+    )
+    .into()
 }

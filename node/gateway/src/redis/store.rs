@@ -1,6 +1,8 @@
-//! Between keys in memory and the cluster: a command's keys are read, the command runs, and its edits are written.
+//! Runs commands against the cluster: reads the keys, runs the command in memory and writes its
+//! edits.
 //!
-//! Reading is the same for all buckets, and is here. Writing is in [`merging`] and in [`strong`].
+//! Reading is the same for all buckets and is implemented here. Writing is in [`merging`] and
+//! [`strong`].
 
 pub(crate) mod history;
 mod layout;
@@ -19,39 +21,39 @@ use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 
 use crate::redis::{
-    Door,
-    budget::Reservation,
-    commands::Call,
-    error::{Error, Result},
-    keys::{Keys, Slot},
-    reply::Reply,
+    RedisGateway,
+    budget::MemoryReservation,
+    commands::CommandCall,
+    error::{RedisError, RedisResult},
+    keys::{KeySet, KeySlot},
+    reply::RespReply,
 };
-use history::History;
+use history::ConnectionHistory;
 
-/// Most requests that one command has in flight.
+/// The maximum number of concurrent requests of one command.
 const FAN_OUT_MAX: usize = 16;
 
-/// A database, as one command sees it.
-pub(crate) struct Store<'a> {
-    pub(crate) door: &'a Door,
+/// A database, together with the options of the current command.
+pub(crate) struct DatabaseHandle<'a> {
+    pub(crate) gateway: &'a RedisGateway,
     pub(crate) bucket: BucketId,
     pub(crate) kind: Kind,
     pub(crate) options: Options,
-    pub(crate) history: &'a Mutex<History>,
-    /// The command's number in its connection.
+    pub(crate) history: &'a Mutex<ConnectionHistory>,
+    /// The command's sequence number within its connection.
     pub(crate) sequence: u64,
 }
 
-/// Keys as they were read.
-pub(crate) struct Loaded<'a> {
-    pub(crate) keys: Keys<'a>,
+/// The keys of a command and the reads that loaded them.
+pub(crate) struct LoadedKeys<'a> {
+    pub(crate) keys: KeySet<'a>,
     reads: BTreeMap<Bytes, ReadReply>,
-    _memory: Reservation<'a>,
+    _memory: MemoryReservation<'a>,
 }
 
-impl<'a> Store<'a> {
-    /// Runs a command on data.
-    pub(crate) async fn run(&self, call: &Call) -> Result<Reply> {
+impl<'a> DatabaseHandle<'a> {
+    /// Runs a data command.
+    pub(crate) async fn run(&self, call: &CommandCall) -> RedisResult<RespReply> {
         if self.kind != Kind::Strong {
             return self.merge(call).await;
         }
@@ -59,41 +61,41 @@ impl<'a> Store<'a> {
         replies.and_then(|mut replies| replies.pop()).expect("nothing is watched")
     }
 
-    pub(crate) async fn load(&self, names: BTreeSet<&Bytes>) -> Result<Loaded<'a>> {
+    pub(crate) async fn load(&self, names: BTreeSet<&Bytes>) -> RedisResult<LoadedKeys<'a>> {
         let now_ms = now_ms();
         let (mut slots, mut reads) = (BTreeMap::new(), BTreeMap::new());
-        let (mut memory, mut bytes) = (self.door.budget.reserve(), 0);
+        let (mut memory, mut bytes) = (self.gateway.budget.reserve(), 0);
         for names in Vec::from_iter(names).chunks(FAN_OUT_MAX) {
             let found = try_join_all(names.iter().map(|name| self.read(name))).await?;
             for (&name, read) in names.iter().zip(found) {
                 // an expired value takes memory too
-                let stored = Slot { entry: layout::entry(&read), edit: None };
-                bytes += stored.bytes() + size_of::<(Slot, ReadReply)>();
-                slots.insert(name.clone(), Slot::new(stored.entry, now_ms));
+                let stored = KeySlot { entry: layout::entry(&read), edit: None };
+                bytes += stored.bytes() + size_of::<(KeySlot, ReadReply)>();
+                slots.insert(name.clone(), KeySlot::new(stored.entry, now_ms));
                 reads.insert(name.clone(), read);
             }
             memory.resize(bytes)?;
         }
-        let unordered = (self.kind != Kind::Strong).then_some(self.door);
-        Ok(Loaded { keys: Keys { slots, now_ms, unordered }, reads, _memory: memory })
+        let unordered = (self.kind != Kind::Strong).then_some(self.gateway);
+        Ok(LoadedKeys { keys: KeySet { slots, now_ms, unordered }, reads, _memory: memory })
     }
 
-    async fn read(&self, key: &Bytes) -> Result<ReadReply> {
-        let written = self.history.lock().written(self.bucket, key);
-        let read = match written {
-            Some(written) => {
-                self.door.client.read_having_seen(key, &written.seen, &self.options).await
+    async fn read(&self, key: &Bytes) -> RedisResult<ReadReply> {
+        let last_write = self.history.lock().last_write(self.bucket, key);
+        let read = match last_write {
+            Some(last_write) => {
+                self.gateway.client.read_in_session(key, &last_write.context, &self.options).await
             }
-            None => self.door.client.read(key, &self.options).await,
+            None => self.gateway.client.read(key, &self.options).await,
         };
-        let read = read.map_err(Error::of_read)?;
-        self.history.lock().note_read(self.sequence, &read.receipt);
+        let read = read.map_err(RedisError::from_read)?;
+        self.history.lock().record_read(self.sequence, &read.receipt);
         Ok(read)
     }
 }
 
-/// The door's wall clock, in milliseconds since 1970.
+/// Returns the gateway's clock as a Unix timestamp in milliseconds.
 pub(crate) fn now_ms() -> i64 {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
 }

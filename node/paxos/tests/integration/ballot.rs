@@ -3,11 +3,14 @@
 use atoll_paxos::{Ballot, Stamp};
 use atoll_ring::{Epoch, NodeId};
 
-/// Whoever compares bytes comes to the same as whoever compares stamps.
 #[test]
-fn bytes_are_in_the_order_of_stamps() {
-    let ballot =
-        |era, round, node, start| Ballot { era: Epoch(era), round, node: NodeId(node), start };
+fn stamp_encoding_preserves_order() {
+    let ballot = |partition_epoch, round, node, start| Ballot {
+        partition_epoch: Epoch(partition_epoch),
+        round,
+        node: NodeId(node),
+        start,
+    };
     let in_order = [
         Stamp::default(),
         Stamp { ballot: ballot(1, 1, 1, 900), step: 500 },

@@ -1,37 +1,37 @@
-//! Random histories of one key: owners that restart and forget what was not synced, lose their disks, and give their seats to others; a network
-//! that loses, repeats and reorders; clients that give up and ask elsewhere. Every history is judged, and each promise that the crate asks of whoever drives it is
-//! broken once, to see that the judge tells.
+//! Random histories of one key. Owners restart, lose unsynced data or their disks, and are
+//! replaced. The network loses, duplicates and reorders messages, and clients retry at other nodes.
+//! Every history is checked for linearizability, and each rule that callers must follow is violated
+//! once to confirm that the checker detects it.
 //!
 //! ```text
 //! ATOLL_HISTORIES=1000000 cargo test --release -p atoll-paxos histories::
 //! ```
 
 mod bug;
-mod judge;
+mod checker;
 mod ring;
 mod world;
 
-use bug::Bug;
-use world::World;
+use bug::RegisterBug;
+use world::RegisterModel;
 
-/// The first history that goes wrong, and how.
-fn wrong(bug: Option<Bug>, histories: u64) -> Option<(u64, String)> {
-    (0..histories).find_map(|seed| Some((seed, World::new(seed, bug).run().err()?)))
+/// Returns the seed and error of the first failing history.
+fn first_failure(bug: Option<RegisterBug>, histories: u64) -> Option<(u64, String)> {
+    (0..histories).find_map(|seed| Some((seed, RegisterModel::new(seed, bug).run().err()?)))
 }
 
 #[test]
-fn a_key_behaves_as_if_there_were_one_copy() {
+fn register_is_linearizable_in_random_histories() {
     let histories = std::env::var("ATOLL_HISTORIES");
     let histories = histories.map_or(10_000, |count| count.parse().expect("a number"));
-    assert_eq!(wrong(None, histories), None);
+    assert_eq!(first_failure(None, histories), None);
 }
 
-/// What is tempting to leave out, and in which history it was seen first.
 #[test]
-fn each_promise_matters() {
-    for bug in Bug::ALL {
-        let first = wrong(Some(bug), 100_000);
+fn checker_detects_every_injected_bug() {
+    for bug in RegisterBug::ALL {
+        let first = first_failure(Some(bug), 100_000);
         println!("{bug:?}: {first:?}");
-        assert!(first.is_some(), "{bug:?} was never seen");
+        assert!(first.is_some(), "{bug:?} was not detected");
     }
 }

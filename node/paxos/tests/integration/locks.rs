@@ -1,45 +1,46 @@
-//! Random histories of a lock and a page that it guards: holders that pause and die, clocks of different rates, homes that change.
+//! Random histories of a lock that guards a page, with pausing and crashing holders, clocks of
+//! different rates, and changing proposers.
 //!
-//! The keys are real records among three owners. The workers follow the rules of `atoll lock`. Each rule is left out once, to see
-//! which promise depends on it.
+//! The keys are real records with three owners, and the workers follow the rules of `atoll lock`.
+//! Each rule is disabled once to show which guarantee depends on it.
 
 mod key;
 mod world;
 
-use world::{Broken, Bug, Clocks, World};
+use world::{Clocks, LockBug, LockModel, LockViolation};
 
 const HISTORIES: u64 = 300;
 
-fn broken(clocks: Clocks, bug: Option<Bug>) -> impl Iterator<Item = Broken> {
-    (0..HISTORIES).flat_map(move |seed| World::new(seed, clocks, bug).run())
+fn violations(clocks: Clocks, bug: Option<LockBug>) -> impl Iterator<Item = LockViolation> {
+    (0..HISTORIES).flat_map(move |seed| LockModel::new(seed, clocks, bug).run())
 }
 
 #[test]
-fn a_lock_has_one_holder_while_clocks_run_alike() {
-    assert_eq!(broken(Clocks::Alike, None).next(), None);
+fn lock_has_one_holder_if_clock_rates_are_similar() {
+    assert_eq!(violations(Clocks::Similar, None).next(), None);
 }
 
 #[test]
-fn tokens_protect_whatever_clocks_do() {
-    let mut broken: Vec<Broken> = broken(Clocks::Apart, None).collect();
-    broken.dedup();
-    assert_eq!(broken, [Broken::TwoHolders]);
+fn fencing_tokens_prevent_lost_updates_with_divergent_clocks() {
+    let mut violations: Vec<LockViolation> = violations(Clocks::Divergent, None).collect();
+    violations.dedup();
+    assert_eq!(violations, [LockViolation::TwoHolders]);
 }
 
 #[test]
-fn each_rule_of_locks_matters() {
+fn each_lock_bug_causes_the_expected_violation() {
     for (bug, expected) in [
-        (Bug::TakeBlindly, Broken::TwoHolders),
-        (Bug::RenewBlindly, Broken::TwoHolders),
-        (Bug::ReleaseBlindly, Broken::TwoHolders),
-        (Bug::OverlookRenewal, Broken::TwoHolders),
-        (Bug::CountFromAnswer, Broken::TwoHolders),
-        (Bug::NoPrepare, Broken::TwoHolders),
-        (Bug::TokenFromClock, Broken::TokenFell),
-        (Bug::ReadWithoutToken, Broken::LostUpdate),
-        (Bug::WriteWithoutToken, Broken::LostUpdate),
-        (Bug::WaitForRelease, Broken::Stuck),
+        (LockBug::TakeBlindly, LockViolation::TwoHolders),
+        (LockBug::RenewBlindly, LockViolation::TwoHolders),
+        (LockBug::ReleaseBlindly, LockViolation::TwoHolders),
+        (LockBug::IgnoreRenewal, LockViolation::TwoHolders),
+        (LockBug::CountFromAnswer, LockViolation::TwoHolders),
+        (LockBug::NoPrepare, LockViolation::TwoHolders),
+        (LockBug::TokenFromClock, LockViolation::TokenDecreased),
+        (LockBug::ReadWithoutToken, LockViolation::LostUpdate),
+        (LockBug::WriteWithoutToken, LockViolation::LostUpdate),
+        (LockBug::WaitForRelease, LockViolation::Stuck),
     ] {
-        assert!(broken(Clocks::Alike, Some(bug)).any(|it| it == expected), "{bug:?}");
+        assert!(violations(Clocks::Similar, Some(bug)).any(|it| it == expected), "{bug:?}");
     }
 }

@@ -2,8 +2,8 @@
 
 mod ballot;
 mod histories;
-mod home;
 mod locks;
 mod majority;
+mod proposer;
 mod recovery;
 mod transactions;

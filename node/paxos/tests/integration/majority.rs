@@ -1,19 +1,18 @@
 //! Tests of `node/paxos/src/majority.rs`.
 
-use atoll_paxos::{Majority, Verdict};
-use atoll_ring::{NodeId, Owners};
+use atoll_paxos::{Majority, MajorityVerdict};
+use atoll_ring::{NodeId, PartitionOwners};
 
-/// More than half, in each set.
 #[test]
 fn a_majority_is_needed_in_both_sets() {
     let nodes = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
     let check = |old: &[u32], new: &[u32], agreed: &[u32], refused: &[u32]| {
         let (old, new) = (nodes(old), nodes(new));
         let owners = match new.is_empty() {
-            true => Owners::One(&old),
-            false => Owners::Joint { old: &old, new: &new },
+            true => PartitionOwners::One(&old),
+            false => PartitionOwners::Joint { old: &old, new: &new },
         };
-        let mut majority = Majority::among(owners);
+        let mut majority = Majority::new(owners);
         for owner in nodes(agreed) {
             majority.agree(owner);
         }
@@ -22,20 +21,20 @@ fn a_majority_is_needed_in_both_sets() {
         }
         majority.verdict()
     };
-    use Verdict::{Lost, Pending, Won};
+    use MajorityVerdict::{Failed, Pending, Reached};
     assert_eq!(check(&[1, 2, 3], &[], &[1], &[]), Pending);
     assert_eq!(
         check(&[1, 2, 3], &[], &[1, 1, 9], &[]),
         Pending,
-        "each counts once, strangers never"
+        "duplicates and non-owners do not count"
     );
-    assert_eq!(check(&[1, 2, 3], &[], &[1, 3], &[2]), Won);
-    assert_eq!(check(&[1, 2, 3], &[], &[1], &[2, 3]), Lost);
+    assert_eq!(check(&[1, 2, 3], &[], &[1, 3], &[2]), Reached);
+    assert_eq!(check(&[1, 2, 3], &[], &[1], &[2, 3]), Failed);
     assert_eq!(check(&[1, 2, 3, 4], &[], &[1, 2], &[]), Pending, "half is not more than half");
-    assert_eq!(check(&[1, 2, 3, 4], &[], &[1, 2], &[3, 4]), Lost);
+    assert_eq!(check(&[1, 2, 3, 4], &[], &[1, 2], &[3, 4]), Failed);
     assert_eq!(check(&[1, 2, 3], &[3, 4, 5], &[1, 2], &[]), Pending);
-    assert_eq!(check(&[1, 2, 3], &[3, 4, 5], &[1, 3, 4], &[]), Won, "n3 counts in both");
-    assert_eq!(check(&[1, 2, 3], &[3, 4, 5], &[1, 2], &[4, 5]), Lost);
+    assert_eq!(check(&[1, 2, 3], &[3, 4, 5], &[1, 3, 4], &[]), Reached, "n3 counts in both");
+    assert_eq!(check(&[1, 2, 3], &[3, 4, 5], &[1, 2], &[4, 5]), Failed);
     assert_eq!(check(&[1, 2, 3], &[1, 2, 3, 4, 5], &[1, 2], &[]), Pending, "three of five");
-    assert_eq!(check(&[1], &[], &[1], &[]), Won);
+    assert_eq!(check(&[1], &[], &[1], &[]), Reached);
 }

@@ -6,16 +6,16 @@
 
 use std::collections::BTreeMap;
 
-use atoll_paxos::{Acceptor, Ballot, Recovery, Stamp, Stamped};
-use atoll_ring::{Epoch, NodeId, Owners};
+use atoll_paxos::{Acceptor, AcceptorRecovery, Ballot, Stamp, Stamped};
+use atoll_ring::{Epoch, NodeId, PartitionOwners};
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
-const ERA: Epoch = Epoch(1);
+const PARTITION_EPOCH: Epoch = Epoch(1);
 const STEPS: usize = 600;
 
 /// The rule as implemented, or one deviation from it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Rule {
+enum RecoveryRule {
     Wait,
     /// An owner stops waiting for a minority of peers.
     Serve,
@@ -30,72 +30,73 @@ enum Rule {
 }
 
 #[derive(Clone, Debug, Default)]
-struct List(Stamp, Vec<usize>);
+struct AppendList(Stamp, Vec<usize>);
 
-impl Stamped for List {
+impl Stamped for AppendList {
     fn stamp(&self) -> Stamp {
         self.0
     }
 }
 
 #[derive(Clone)]
-struct Node {
-    disk: Acceptor<List>,
-    copies: Vec<Acceptor<List>>,
+struct RecoveryNode {
+    disk: Acceptor<AppendList>,
+    copies: Vec<Acceptor<AppendList>>,
     /// Identifies the process. No part of the protocol compares two of these by age.
     process: u64,
     token: u64,
     tokens: BTreeMap<usize, u64>,
     token_changes: u64,
-    recovery: Recovery,
+    recovery: AcceptorRecovery,
     synchronized: usize,
 }
 
 #[derive(Clone)]
-enum Question {
+enum RecoveryRequest {
     Announce,
     Fetch,
     Prepare(Ballot),
-    Accept(List),
+    Accept(AppendList),
     Read,
 }
 
 #[derive(Clone)]
-struct Vote {
+struct RecoveryVote {
     from: usize,
     token: u64,
     is_recovered: bool,
-    disk: Acceptor<List>,
+    disk: Acceptor<AppendList>,
 }
 
-/// One question to one or all owners, and the votes that have arrived.
-struct Round {
+/// A request to one or all owners, and the votes received.
+struct RecoveryRound {
     node: usize,
     process: u64,
-    question: Question,
+    request: RecoveryRequest,
     token_changes: u64,
-    /// How long the list was known to be when the request began.
+    /// The decided length of the list when the request began.
     known: usize,
-    votes: Vec<Vote>,
+    votes: Vec<RecoveryVote>,
     is_over: bool,
 }
 
-enum Message {
-    Question { round: usize, to: usize },
-    Vote { round: usize, vote: Vote },
+enum RecoveryMessage {
+    Request { round: usize, to: usize },
+    Vote { round: usize, vote: RecoveryVote },
 }
 
-struct World {
-    rule: Rule,
+struct RecoveryModel {
+    rule: RecoveryRule,
     rng: SmallRng,
     /// The owners, and last a node that only coordinates reads.
-    nodes: Vec<Node>,
+    nodes: Vec<RecoveryNode>,
     owners: Vec<NodeId>,
-    rounds: Vec<Round>,
+    rounds: Vec<RecoveryRound>,
     /// Messages, and the step at which each arrives.
-    network: Vec<(usize, Message)>,
+    network: Vec<(usize, RecoveryMessage)>,
     step: usize,
-    /// How many proposals are slow, and how slow at most. Other messages are slow less often.
+    /// The share of proposals that are delayed by up to `slow_steps`. Other messages are delayed
+    /// less often.
     slow_percent: u32,
     slow_steps: usize,
     /// The owner that accepted last. It is the most likely to restart.
@@ -106,12 +107,12 @@ struct World {
     is_violated: bool,
 }
 
-impl World {
-    fn new(rule: Rule, n: usize, seed: u64) -> World {
+impl RecoveryModel {
+    fn new(rule: RecoveryRule, n: usize, seed: u64) -> RecoveryModel {
         let owners: Vec<NodeId> = (0..).take(n).map(NodeId).collect();
-        let mut recovery = Recovery::of(owners[0], Owners::One(&owners));
+        let mut recovery = AcceptorRecovery::new(owners[0], PartitionOwners::One(&owners));
         owners.iter().for_each(|owner| recovery.copied(*owner));
-        let node = Node {
+        let node = RecoveryNode {
             disk: Acceptor::default(),
             copies: vec![Acceptor::default()],
             process: 0,
@@ -122,7 +123,7 @@ impl World {
             synchronized: n - 1,
         };
         let mut rng = SmallRng::seed_from_u64(seed);
-        World {
+        RecoveryModel {
             rule,
             slow_percent: rng.random_range(30..90),
             slow_steps: rng.random_range(20..200),
@@ -145,16 +146,19 @@ impl World {
 
     fn is_recovered(&self, node: usize) -> bool {
         match self.rule {
-            Rule::NoRecovery => true,
-            Rule::Serve | Rule::TooFewPeers => self.nodes[node].synchronized + 1 >= self.majority(),
-            _ => self.nodes[node].recovery.is_over(),
+            RecoveryRule::NoRecovery => true,
+            RecoveryRule::Serve | RecoveryRule::TooFewPeers => {
+                self.nodes[node].synchronized + 1 >= self.majority()
+            }
+            _ => self.nodes[node].recovery.is_complete(),
         }
     }
 
-    fn send(&mut self, message: Message) {
-        let (Message::Question { round, .. } | Message::Vote { round, .. }) = &message;
-        let slow_percent = match (&self.rounds[*round].question, &message) {
-            (Question::Accept(_), Message::Question { .. }) => self.slow_percent,
+    fn send(&mut self, message: RecoveryMessage) {
+        let (RecoveryMessage::Request { round, .. } | RecoveryMessage::Vote { round, .. }) =
+            &message;
+        let slow_percent = match (&self.rounds[*round].request, &message) {
+            (RecoveryRequest::Accept(_), RecoveryMessage::Request { .. }) => self.slow_percent,
             _ => self.slow_percent / 8,
         };
         let longest =
@@ -163,15 +167,22 @@ impl World {
     }
 
     /// Begins a round. A proposer votes first, and stops if it cannot.
-    fn ask(&mut self, node: usize, question: Question, known: usize, only: Option<usize>) {
-        let is_proposal = matches!(question, Question::Prepare(_) | Question::Accept(_));
-        let Node { process, token_changes, .. } = self.nodes[node];
+    fn start_round(
+        &mut self,
+        node: usize,
+        request: RecoveryRequest,
+        known: usize,
+        only: Option<usize>,
+    ) {
+        let is_proposal =
+            matches!(request, RecoveryRequest::Prepare(_) | RecoveryRequest::Accept(_));
+        let RecoveryNode { process, token_changes, .. } = self.nodes[node];
         let round = self.rounds.len();
         let votes = Vec::new();
-        self.rounds.push(Round {
+        self.rounds.push(RecoveryRound {
             node,
             process,
-            question,
+            request,
             token_changes,
             known,
             votes,
@@ -182,36 +193,37 @@ impl World {
         }
         for to in 0..self.owners.len() {
             if only.is_none_or(|only| only == to) && !(is_proposal && to == node) {
-                self.send(Message::Question { round, to });
+                self.send(RecoveryMessage::Request { round, to });
             }
         }
     }
 
-    /// Lets an owner answer a question. Returns false if it refuses.
+    /// Lets an owner handle a request. Returns false if it refuses.
     fn answer(&mut self, round: usize, from: usize) -> bool {
         let is_recovered = self.is_recovered(from);
-        let may_vote = is_recovered || self.rule == Rule::LargerQuorum;
+        let may_vote = is_recovered || self.rule == RecoveryRule::LargerQuorum;
         let (node, token) = (&mut self.nodes[from], self.rng.random());
-        let is_answered = match &self.rounds[round].question {
-            Question::Announce => {
+        let is_answered = match &self.rounds[round].request {
+            RecoveryRequest::Announce => {
                 (node.token, node.token_changes) = (token, node.token_changes + 1);
                 true
             }
-            Question::Fetch => true,
-            Question::Read => may_vote,
-            Question::Prepare(ballot) => may_vote && node.disk.prepare(*ballot).is_ok(),
-            Question::Accept(list) if may_vote => node.disk.accept(list).is_ok(),
-            Question::Accept(list) => {
+            RecoveryRequest::Fetch => true,
+            RecoveryRequest::Read => may_vote,
+            RecoveryRequest::Prepare(ballot) => may_vote && node.disk.prepare(*ballot).is_ok(),
+            RecoveryRequest::Accept(list) if may_vote => node.disk.accept(list).is_ok(),
+            RecoveryRequest::Accept(list) => {
                 node.disk.recover(list);
                 false
             }
         };
         if is_answered {
-            if matches!(self.rounds[round].question, Question::Accept(_)) {
+            if matches!(self.rounds[round].request, RecoveryRequest::Accept(_)) {
                 self.last_voter = from;
             }
-            let vote = Vote { from, token: node.token, is_recovered, disk: node.disk.clone() };
-            self.send(Message::Vote { round, vote });
+            let vote =
+                RecoveryVote { from, token: node.token, is_recovered, disk: node.disk.clone() };
+            self.send(RecoveryMessage::Vote { round, vote });
         }
         is_answered
     }
@@ -221,58 +233,58 @@ impl World {
         node.token_changes += u64::from(node.tokens.insert(from, token) != Some(token));
     }
 
-    fn is_quorum<'a>(&self, votes: impl Iterator<Item = &'a Vote> + Clone) -> bool {
+    fn is_quorum<'a>(&self, votes: impl Iterator<Item = &'a RecoveryVote> + Clone) -> bool {
         votes.clone().count() > self.majority()
             || votes.filter(|vote| vote.is_recovered).count() >= self.majority()
     }
 
-    fn count(&mut self, index: usize, vote: Vote) {
-        let Round { node, process, known, is_over, .. } = self.rounds[index];
+    fn count(&mut self, index: usize, vote: RecoveryVote) {
+        let RecoveryRound { node, process, known, is_over, .. } = self.rounds[index];
         if is_over || self.nodes[node].process != process {
             return;
         }
-        let question = self.rounds[index].question.clone();
-        if matches!(question, Question::Announce | Question::Fetch) {
-            return self.synchronize(node, &question, &vote);
+        let request = self.rounds[index].request.clone();
+        if matches!(request, RecoveryRequest::Announce | RecoveryRequest::Fetch) {
+            return self.synchronize(node, &request, &vote);
         }
         self.observe(node, vote.from, vote.token);
         self.rounds[index].votes.push(vote);
-        let Round { votes, token_changes, .. } = &self.rounds[index];
+        let RecoveryRound { votes, token_changes, .. } = &self.rounds[index];
         let is_fenced = *token_changes != self.nodes[node].token_changes;
-        if (is_fenced && self.rule != Rule::NoFence) || !self.is_quorum(votes.iter()) {
+        if (is_fenced && self.rule != RecoveryRule::NoFence) || !self.is_quorum(votes.iter()) {
             return;
         }
         let records = votes.iter().map(|vote| vote.disk.record());
         let newest = records.max_by_key(|list| list.0).expect("a quorum").clone();
-        let holds = |vote: &&Vote| {
+        let holds = |vote: &&RecoveryVote| {
             vote.disk.record().0 == newest.0
-                && (!vote.disk.is_copy() || self.rule == Rule::CopyIsVote)
+                && (!vote.disk.is_copy() || self.rule == RecoveryRule::CopyIsVote)
         };
-        match question {
-            Question::Prepare(ballot) => {
-                let list = List(Stamp { ballot, step: 0 }, [newest.1, vec![index]].concat());
-                self.ask(node, Question::Accept(list), known, None);
+        match request {
+            RecoveryRequest::Prepare(ballot) => {
+                let list = AppendList(Stamp { ballot, step: 0 }, [newest.1, vec![index]].concat());
+                self.start_round(node, RecoveryRequest::Accept(list), known, None);
             }
-            Question::Accept(list) => self.decide(list.1, known),
+            RecoveryRequest::Accept(list) => self.decide(list.1, known),
             _ if self.is_quorum(votes.iter().filter(holds)) => self.decide(newest.1, known),
-            _ => self.ask(node, Question::Accept(newest), known, None),
+            _ => self.start_round(node, RecoveryRequest::Accept(newest), known, None),
         }
         self.rounds[index].is_over = true;
     }
 
-    fn synchronize(&mut self, index: usize, question: &Question, vote: &Vote) {
+    fn synchronize(&mut self, index: usize, request: &RecoveryRequest, vote: &RecoveryVote) {
         let node = &mut self.nodes[index];
-        if let Question::Announce = question {
-            let floor = Ballot::after_round(ERA, vote.disk.promised().round);
-            if self.rule != Rule::NoPromiseTransfer && floor.round > 0 {
-                let _ = node.disk.prepare(floor); // refused if more was promised
+        if let RecoveryRequest::Announce = request {
+            let min_ballot = Ballot::after_round(PARTITION_EPOCH, vote.disk.promised().round);
+            if self.rule != RecoveryRule::NoPromiseTransfer && min_ballot.round > 0 {
+                let _ = node.disk.prepare(min_ballot); // rejected if a higher ballot was promised
             }
-            return self.ask(index, Question::Fetch, 0, Some(vote.from));
+            return self.start_round(index, RecoveryRequest::Fetch, 0, Some(vote.from));
         }
         node.disk.recover(vote.disk.record());
         node.recovery.copied(self.owners[vote.from]);
         node.synchronized += 1;
-        if node.recovery.is_over() && self.rolled_back == Some(index) {
+        if node.recovery.is_complete() && self.rolled_back == Some(index) {
             self.rolled_back = None;
         }
     }
@@ -293,13 +305,14 @@ impl World {
         }
         (node.process, node.token, node.synchronized) = (self.rng.random(), self.rng.random(), 0);
         node.tokens.clear();
-        node.recovery = Recovery::of(self.owners[index], Owners::One(&self.owners));
+        node.recovery =
+            AcceptorRecovery::new(self.owners[index], PartitionOwners::One(&self.owners));
         for peer in (0..self.owners.len()).filter(|peer| *peer != index) {
-            self.ask(index, Question::Announce, 0, Some(peer));
+            self.start_round(index, RecoveryRequest::Announce, 0, Some(peer));
         }
     }
 
-    fn run(mut self, has_rollbacks: bool) -> World {
+    fn run(mut self, has_rollbacks: bool) -> RecoveryModel {
         let n = self.owners.len();
         while self.step < STEPS && !self.is_violated {
             self.step += 1;
@@ -308,8 +321,8 @@ impl World {
                 self.network.extract_if(.., |(at, _)| *at <= step).collect::<Vec<_>>()
             {
                 match message {
-                    Message::Question { round, to } => drop(self.answer(round, to)),
-                    Message::Vote { round, vote } => self.count(round, vote),
+                    RecoveryMessage::Request { round, to } => drop(self.answer(round, to)),
+                    RecoveryMessage::Vote { round, vote } => self.count(round, vote),
                 }
             }
             let (owner, known) = (self.rng.random_range(0..n), self.decided.len());
@@ -322,11 +335,15 @@ impl World {
                 }
                 5..13 => {
                     let node = &self.nodes[owner];
-                    let ballot =
-                        Ballot::above(node.disk.promised(), ERA, self.owners[owner], node.process);
-                    self.ask(owner, Question::Prepare(ballot), known, None);
+                    let ballot = Ballot::above(
+                        node.disk.promised(),
+                        PARTITION_EPOCH,
+                        self.owners[owner],
+                        node.process,
+                    );
+                    self.start_round(owner, RecoveryRequest::Prepare(ballot), known, None);
                 }
-                13..40 => self.ask(n, Question::Read, known, None),
+                13..40 => self.start_round(n, RecoveryRequest::Read, known, None),
                 // a heartbeat
                 _ => (0..=n).for_each(|node| self.observe(node, owner, self.nodes[owner].token)),
             }
@@ -335,11 +352,11 @@ impl World {
     }
 }
 
-fn assert_safe(rule: Rule, has_rollbacks: bool) {
+fn assert_safe(rule: RecoveryRule, has_rollbacks: bool) {
     for n in [3, 5] {
         let mut decided = 0;
         for seed in 0..SAFE_SEEDS {
-            let world = World::new(rule, n, seed).run(has_rollbacks);
+            let world = RecoveryModel::new(rule, n, seed).run(has_rollbacks);
             assert!(!world.is_violated, "{rule:?}, N={n}, seed {seed}");
             decided += world.decided.len() as u64;
         }
@@ -347,8 +364,9 @@ fn assert_safe(rule: Rule, has_rollbacks: bool) {
     }
 }
 
-fn assert_unsafe(rule: Rule, n: usize) {
-    let seed = (0..UNSAFE_SEEDS).find(|seed| World::new(rule, n, *seed).run(true).is_violated);
+fn assert_unsafe(rule: RecoveryRule, n: usize) {
+    let seed =
+        (0..UNSAFE_SEEDS).find(|seed| RecoveryModel::new(rule, n, *seed).run(true).is_violated);
     println!("{rule:?}, N={n}: first violation in seed {seed:?}");
     assert!(seed.is_some(), "{rule:?}, N={n}: no violation");
 }
@@ -358,41 +376,41 @@ const UNSAFE_SEEDS: u64 = 20_000;
 
 #[test]
 fn wait_is_safe_with_rollbacks() {
-    assert_safe(Rule::Wait, true);
+    assert_safe(RecoveryRule::Wait, true);
 }
 
 #[test]
 fn serve_is_safe_only_without_rollbacks() {
-    assert_safe(Rule::Serve, false);
-    assert_unsafe(Rule::Serve, 3);
+    assert_safe(RecoveryRule::Serve, false);
+    assert_unsafe(RecoveryRule::Serve, 3);
 }
 
 #[test]
 fn voting_without_recovery_is_unsafe() {
-    assert_unsafe(Rule::NoRecovery, 3);
+    assert_unsafe(RecoveryRule::NoRecovery, 3);
 }
 
 #[test]
 fn recovery_without_promises_is_unsafe() {
-    assert_unsafe(Rule::NoPromiseTransfer, 3);
+    assert_unsafe(RecoveryRule::NoPromiseTransfer, 3);
 }
 
 #[test]
 fn counting_a_vote_of_a_previous_process_is_unsafe() {
-    assert_unsafe(Rule::NoFence, 3);
+    assert_unsafe(RecoveryRule::NoFence, 3);
 }
 
 #[test]
 fn recovery_from_two_of_four_peers_is_unsafe() {
-    assert_unsafe(Rule::TooFewPeers, 5);
+    assert_unsafe(RecoveryRule::TooFewPeers, 5);
 }
 
 #[test]
 fn counting_a_copied_record_as_accepted_is_unsafe() {
-    assert_unsafe(Rule::CopyIsVote, 3);
+    assert_unsafe(RecoveryRule::CopyIsVote, 3);
 }
 
 #[test]
 fn larger_quorum_with_recovering_owners_is_unsafe() {
-    assert_unsafe(Rule::LargerQuorum, 3);
+    assert_unsafe(RecoveryRule::LargerQuorum, 3);
 }

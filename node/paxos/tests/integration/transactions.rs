@@ -1,8 +1,9 @@
-//! Random histories of transactions over three keys. Steps and answers are lost, late, repeated and overtake each other; coordinators die at any
-//! of them, and clients ask again elsewhere; each key remembers a single transaction that has ended. The keys themselves are never out of reach: how they
-//! come to be so is what `tests/histories` is about.
+//! Random histories of transactions over three keys. Requests and responses are lost, delayed,
+//! duplicated and reordered, coordinators crash at any step, and clients retry elsewhere. Each key
+//! retains only one ended transaction. The keys themselves are always available; `histories` covers
+//! their failures.
 //!
-//! The judge is the one of the simulator: there must be one order of all that was answered.
+//! The simulator's checker verifies that all responses are consistent with one order.
 //!
 //! ```text
 //! ATOLL_HISTORIES=1000000 cargo test --release -p atoll-paxos transactions::
@@ -12,32 +13,32 @@ mod world;
 
 use std::ops::Range;
 
-use world::{Bug, World};
+use world::{TransactionBug, TransactionModel};
 
-/// The first history that goes wrong, and how.
-fn wrong(bug: Option<Bug>, mut histories: Range<u64>) -> Option<(u64, String)> {
-    histories.find_map(|seed| Some((seed, World::new(seed, bug).run().err()?)))
+/// Returns the seed and error of the first failing history.
+fn first_failure(bug: Option<TransactionBug>, mut histories: Range<u64>) -> Option<(u64, String)> {
+    histories.find_map(|seed| Some((seed, TransactionModel::new(seed, bug).run().err()?)))
 }
 
 #[test]
-fn transactions_have_one_order() {
+fn transactions_are_serializable_in_random_histories() {
     let histories = std::env::var("ATOLL_HISTORIES");
     let histories = histories.map_or(5000, |count| count.parse().expect("a number"));
-    assert_eq!(wrong(None, 0..histories), None);
+    assert_eq!(first_failure(None, 0..histories), None);
 }
 
-/// What is tempting to leave out, and in which history it was seen first.
 #[test]
-fn each_rule_matters() {
-    for bug in Bug::ALL {
-        // those that one history in some ten thousand meets
+fn checker_detects_every_injected_transaction_bug() {
+    for bug in TransactionBug::ALL {
+        // These bugs appear only once in tens of thousands of histories, so start near a known
+        // seed.
         let from = match bug {
-            Bug::CheckWithoutHold => 189_000,
-            Bug::ForgetRefusal => 33_000,
+            TransactionBug::CheckWithoutHold => 189_000,
+            TransactionBug::ForgetRefusal => 33_000,
             _ => 0,
         };
-        let first = wrong(Some(bug), from..from + 5000);
+        let first = first_failure(Some(bug), from..from + 5000);
         println!("{bug:?}: {first:?}");
-        assert!(first.is_some(), "{bug:?} was never seen");
+        assert!(first.is_some(), "{bug:?} was not detected");
     }
 }

@@ -2,5 +2,5 @@
 
 mod cluster;
 mod files;
-mod home;
 mod join;
+mod state_dir;

@@ -1,141 +1,154 @@
-//! One question of a read: another node is asked for its state of the key.
+//! Fetches a key's state from one remote replica.
 //!
-//! Whoever holds the same state as we do says that instead of sending it: owners mostly agree, and then neither reads a value nor
-//! does one travel.
+//! A replica whose state matches the coordinator's reports the match instead of sending the state.
+//! Owners usually agree, so most fetches neither read nor transfer a value.
 
 use std::sync::Arc;
 
-use atoll_antientropy::{Floor, State};
-use atoll_transport::{Boxed, CallError};
-use atoll_wire::{Doubt, ErrorCode, Fetch, Reply, Request};
+use atoll_antientropy::{CrdtState, GcWatermark};
+use atoll_transport::{BoxFuture, CallError};
+use atoll_wire::{ErrorCode, FetchRequest, RecoveryStatus, Reply, Request};
 use bytes::Bytes;
 
-use super::{Read, Who};
+use super::{QuorumRead, ReadTarget};
 use crate::{
     coordinate::Coordinator,
-    replica::{fence, place::Place},
-    request::{Due, peer_latency::Leg},
+    replica::{fence, route::KeyRoute},
+    request::{RequestContext, peer_latency::Hop},
     short_paths,
 };
 
-/// What came of asking somebody.
-pub(super) enum Fetched {
-    State(Answer),
-    /// Perhaps less than the owner once knew, and why.
-    InDoubt(Answer, Doubt),
-    /// It has so many bytes that there must be room for it first.
+/// The outcome of querying one replica.
+pub(super) enum FetchOutcome {
+    State(ReplicaState),
+    /// A state that may be incomplete, with the reason.
+    Unverified(ReplicaState, RecoveryStatus),
+    /// The state has this size in bytes and requires a large-read permit.
     TooLarge(usize),
     /// A fallback without a hint for the key.
     Nothing,
     Corrupt,
     Down,
     Refused,
-    /// It knows that the partition has changed since this was planned; by now we know too, unless nobody told us in time.
+    /// The replica reported that the partition changed after planning. This node has the new view
+    /// too, unless fetching it timed out.
     Stale,
 }
 
-/// What a replica holds.
+/// A replica's state and GC watermark for a key.
 #[derive(PartialEq, Eq)]
-pub(super) struct Answer {
-    /// Canonical bytes; empty = it has no record.
+pub(super) struct ReplicaState {
+    /// The canonical encoding; empty if the replica has no record.
     pub(super) state: Bytes,
-    pub(super) floor: Floor,
+    pub(super) watermark: GcWatermark,
 }
 
-impl Fetched {
-    pub(super) fn of(state: Bytes, floor: Floor, doubt: Doubt) -> Self {
-        let answer = Answer { state, floor };
-        match doubt {
-            Doubt::No => Fetched::State(answer),
-            Doubt::Unheard | Doubt::Partial | Doubt::Forgetful | Doubt::Damaged => {
-                Fetched::InDoubt(answer, doubt)
-            }
+impl FetchOutcome {
+    pub(super) fn new(
+        state: Bytes,
+        watermark: GcWatermark,
+        recovery_status: RecoveryStatus,
+    ) -> Self {
+        let response = ReplicaState { state, watermark };
+        match recovery_status {
+            RecoveryStatus::Verified => FetchOutcome::State(response),
+            RecoveryStatus::Unconfirmed
+            | RecoveryStatus::Partial
+            | RecoveryStatus::Recovering
+            | RecoveryStatus::Corrupt => FetchOutcome::Unverified(response, recovery_status),
         }
     }
 }
 
-/// A state that whoever is asked may hold, too.
+/// A state known to the coordinator, which the queried replica may also have.
 #[derive(Clone)]
-pub(super) struct Held {
-    pub(super) state: State,
-    /// Canonical.
+pub(super) struct EncodedState {
+    pub(super) state: CrdtState,
+    /// The canonical encoding of `state`.
     pub(super) bytes: Bytes,
 }
 
-impl Read {
-    /// Asks another node for its state of the key, or whether it is the one that we hold.
-    pub(super) fn fetch(&self, who: Who, held: Option<Held>) -> Boxed<(Who, Fetched)> {
-        let held = held.filter(|_| matches!(who, Who::Owner(_)) && short_paths::are_on());
-        let request = Fetch {
-            key: self.place.key.clone(),
-            durable: self.reader.durable(),
-            hints: matches!(who, Who::StandIn(..)),
+impl QuorumRead {
+    /// Fetches a remote replica's state. If it equals `held`, the replica only confirms the match.
+    pub(super) fn fetch(
+        &self,
+        target: ReadTarget,
+        held: Option<EncodedState>,
+    ) -> BoxFuture<(ReadTarget, FetchOutcome)> {
+        let held = held.filter(|_| matches!(target, ReadTarget::Owner(_)) && short_paths::are_on());
+        let request = FetchRequest {
+            key: self.route.key.clone(),
+            durable: self.options.durable(),
+            hints: matches!(target, ReadTarget::Fallback(..)),
             bytes_max: u32::try_from(self.bytes_max()).unwrap_or(0),
-            held: held.as_ref().map(|held| held.state.digest_with(&held.bytes).0),
+            known_digest: held.as_ref().map(|held| held.state.digest_with(&held.bytes).0),
             ballot: None,
         };
-        fetch(&self.coordinator, who, &self.place, self.due, request, held)
+        fetch(&self.coordinator, target, &self.route, self.ctx, request, held)
     }
 }
 
 fn fetch(
     coordinator: &Arc<Coordinator>,
-    who: Who,
-    place: &Place,
-    due: Due,
-    request: Fetch,
-    held: Option<Held>,
-) -> Boxed<(Who, Fetched)> {
+    target: ReadTarget,
+    route: &KeyRoute,
+    ctx: RequestContext,
+    request: FetchRequest,
+    held: Option<EncodedState>,
+) -> BoxFuture<(ReadTarget, FetchOutcome)> {
     let (coordinator, durable) = (coordinator.clone(), request.durable);
-    let (envelope, planned) = (place.envelope(&coordinator.cluster, due), place.epoch());
-    let asked = coordinator.clock.now();
-    let call = coordinator.cluster.ask(who.node(), envelope, Request::Fetch(request));
+    let (envelope, planned) = (route.envelope(&coordinator.cluster, ctx), route.epoch());
+    let sent_at = coordinator.clock.now();
+    let call = coordinator.cluster.call_batched(target.node(), envelope, Request::Fetch(request));
     Box::pin(async move {
-        let mut answer = call.await;
-        coordinator.cluster.failure_detector.learn(who.node(), &answer);
-        if answer.is_ok() && !durable {
-            coordinator.hedge.answered(coordinator.clock.now() - asked);
+        let mut response = call.await;
+        coordinator.cluster.failure_detector.record_result(target.node(), &response);
+        if response.is_ok() && !durable {
+            coordinator.hedge.record_latency(coordinator.clock.now() - sent_at);
         }
-        if let Ok((_, Reply::Fetched(found))) = &mut answer {
-            coordinator.cluster.restart_fence.observe(who.node(), found.fence);
+        if let Ok((_, Reply::Fetched(found))) = &mut response {
+            coordinator.cluster.restart_fence.observe(target.node(), found.fence);
             if !durable {
                 coordinator.peer_latencies.add(
-                    who.node(),
-                    Leg::Fetch,
-                    coordinator.clock.now() - asked,
+                    target.node(),
+                    Hop::Fetch,
+                    coordinator.clock.now() - sent_at,
                 );
             }
-            coordinator.traces.note_of_others(due, found.trace.take());
+            coordinator.traces.merge_remote(ctx, found.trace.take());
         }
-        let fetched = match (answer, who) {
-            (Ok((_, Reply::Fetched(found))), _) if found.longer > 0 => {
-                Fetched::TooLarge(found.longer as usize)
+        let fetched = match (response, target) {
+            (Ok((_, Reply::Fetched(found))), _) if found.omitted_bytes > 0 => {
+                FetchOutcome::TooLarge(found.omitted_bytes as usize)
             }
-            (Ok((_, Reply::Fetched(found))), Who::StandIn(..)) if !found.known => Fetched::Nothing,
-            (Ok((_, Reply::Fetched(found))), _) if found.same => match held {
-                Some(held) => Fetched::of(held.bytes, found.floor, found.doubt),
-                None => Fetched::Refused, // nobody asked that
+            (Ok((_, Reply::Fetched(found))), ReadTarget::Fallback(..)) if !found.exists => {
+                FetchOutcome::Nothing
+            }
+            (Ok((_, Reply::Fetched(found))), _) if found.digest_matches => match held {
+                Some(held) => FetchOutcome::new(held.bytes, found.watermark, found.recovery_status),
+                None => FetchOutcome::Refused, // The request contained no digest to match.
             },
             (Ok((_, Reply::Fetched(found))), _) => {
-                Fetched::of(found.state, found.floor, found.doubt)
+                FetchOutcome::new(found.state, found.watermark, found.recovery_status)
             }
             (Ok((_, Reply::Failed(failure))), _) if failure.code == ErrorCode::Corrupt => {
-                Fetched::Corrupt
+                FetchOutcome::Corrupt
             }
-            (Ok((_, Reply::Failed(failure))), _) if failure.code == ErrorCode::Rising => {
-                Fetched::Down
+            (Ok((_, Reply::Failed(failure))), _) if failure.code == ErrorCode::Starting => {
+                FetchOutcome::Down
             }
-            // somebody who knows less than we do is of no more use than one who is down
-            (Ok((epoch, Reply::Failed(failure))), who)
+            // A rejection from a replica with an older view is handled as an ordinary failure
+            // below.
+            (Ok((epoch, Reply::Failed(failure))), target)
                 if failure.code == ErrorCode::StaleView && epoch > planned =>
             {
-                fence::catch_up(&coordinator.cluster, who.node(), epoch, due.deadline).await;
-                Fetched::Stale
+                fence::catch_up(&coordinator.cluster, target.node(), epoch, ctx.deadline).await;
+                FetchOutcome::Stale
             }
-            (Ok(_), _) => Fetched::Refused,
-            (Err(CallError::Down(_) | CallError::Lost(_)), _) => Fetched::Down,
-            (Err(CallError::Overloaded | CallError::Unsendable(_)), _) => Fetched::Refused,
+            (Ok(_), _) => FetchOutcome::Refused,
+            (Err(CallError::Down(_) | CallError::Lost(_)), _) => FetchOutcome::Down,
+            (Err(CallError::Overloaded | CallError::Unsendable(_)), _) => FetchOutcome::Refused,
         };
-        (who, fetched)
+        (target, fetched)
     })
 }

@@ -1,8 +1,9 @@
-//! Room for large states: however many ask for one at the same time, a node holds few of them.
+//! Limits the memory used by concurrent reads of large states.
 //!
-//! A read of 60 MB holds that several times: as it came from each owner, joined, and as an answer. So a read that meets a large
-//! state puts it down, waits for room, and begins again; others are not held up. Whoever answers says how long the state is
-//! instead of sending it ([`atoll_wire::Fetch::bytes_max`]).
+//! A read of a 60 MB state holds several copies: one per owner response, the joined state and the
+//! reply. A read that encounters a large state therefore drops it, waits for a permit and restarts,
+//! without delaying other reads. Replicas report the size of a large state instead of sending it
+//! ([`atoll_wire::Fetch::bytes_max`]).
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,24 +13,24 @@ use tokio::{
     time::Instant,
 };
 
-use super::Read;
+use super::QuorumRead;
 
-/// States up to this length need no room: a value of the largest size, and what stands around it.
+/// States up to this size need no permit. It fits a maximum-size value plus metadata.
 pub(super) const LARGE_BYTES: usize = 2 * VALUE_BYTES_MAX;
 
-/// Bytes that all reads of larger states hold together. One that is larger than that is read alone.
+/// Total memory budget in bytes for reads of large states. A read that exceeds it runs alone.
 pub const LARGE_READS_BYTES_MAX: usize = 256 << 20;
 
-/// How often a read holds a state: from two owners, joined, and as an answer.
+/// Copies of a state that a read holds: two owner responses, the joined state and the reply.
 const COPIES: usize = 4;
 
-/// Permits are counted in kilobytes.
+/// Bytes per semaphore permit.
 const UNIT: usize = 1 << 10;
 
-/// Room for one read, and for what it mends afterwards.
-pub(super) type Room = Arc<OwnedSemaphorePermit>;
+/// A memory reservation for one large read and its read repair.
+pub(super) type LargeReadPermit = Arc<OwnedSemaphorePermit>;
 
-/// The room of a node.
+/// A node's memory budget for large reads.
 pub(crate) struct LargeReads(Arc<Semaphore>);
 
 impl Default for LargeReads {
@@ -39,20 +40,21 @@ impl Default for LargeReads {
 }
 
 impl LargeReads {
-    /// Waits for room to read a state of so many bytes, in the order in which it was asked for.
-    pub(super) async fn room_to_read(
+    /// Waits, in FIFO order, for a permit to read a state of `bytes` bytes.
+    pub(super) async fn acquire_permit(
         &self,
         bytes: usize,
         deadline: Instant,
-    ) -> Result<Room, Failure> {
+    ) -> Result<LargeReadPermit, Failure> {
         let units = (bytes * COPIES).min(LARGE_READS_BYTES_MAX) / UNIT;
-        let units = u32::try_from(units).expect("it is bounded");
-        let room = self.0.clone().acquire_many_owned(units);
-        match tokio::time::timeout_at(deadline, room).await {
-            Ok(room) => Ok(Arc::new(room.expect("it is never closed"))),
+        let units = u32::try_from(units).expect("the permit count is bounded");
+        let permit = self.0.clone().acquire_many_owned(units);
+        match tokio::time::timeout_at(deadline, permit).await {
+            Ok(permit) => Ok(Arc::new(permit.expect("the semaphore is never closed"))),
             Err(_) => {
                 let detail = format!(
-                    "the key holds {} MiB, and others read such keys just now; read fewer at a time, or take a longer --timeout",
+                    "cannot read the key ({} MiB): too many large keys are being read \
+                         concurrently; read fewer at a time or increase --timeout",
                     bytes >> 20
                 );
                 let retry_after_ms = RETRY_AFTER.as_millis() as u32;
@@ -64,9 +66,9 @@ impl LargeReads {
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-impl Read {
-    /// How long a state may be that is taken; 0 = as long as it likes.
+impl QuorumRead {
+    /// Returns the maximum size of a state to fetch, or 0 for no limit.
     pub(super) fn bytes_max(&self) -> usize {
-        if self.room.is_some() { 0 } else { LARGE_BYTES }
+        if self.permit.is_some() { 0 } else { LARGE_BYTES }
     }
 }

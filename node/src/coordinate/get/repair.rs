@@ -1,175 +1,194 @@
-//! Read repair: what a read does for replicas that hold less than it found, before its answer or afterwards.
+//! Read repair: updates the replicas whose state is older than the result of a read.
 //!
-//! [`Read::make_sure`] is `repair = blocking`: the client waits. [`Read::mend`] goes on when the client has its answer.
+//! [`QuorumRead::repair_blocking`] implements `repair = blocking`, where the client waits.
+//! [`QuorumRead::repair_in_background`] runs after the reply has been sent.
 
 use std::sync::Arc;
 
-use atoll_antientropy::{Replica, State};
-use atoll_ring::{Needs, NodeId, Outcome as Verdict, Tally, Vote};
-use atoll_transport::Boxed;
-use atoll_wire::{Ack, Effect, ErrorCode, Failure, Lane, Outcome, Replicate, Reply, Request};
+use atoll_antientropy::{CrdtState, WatermarkedState};
+use atoll_ring::{
+    NodeId, QuorumOutcome as TallyOutcome, QuorumRequirements, QuorumTally, ReplicaVote,
+};
+use atoll_transport::BoxFuture;
+use atoll_wire::{
+    AckLevel, Channel, ErrorCode, Failure, ReplicaOutcome, ReplicateRequest, Reply, Request,
+    WriteEffect,
+};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
-use super::{Fetched, Held, Read, Who, encoded};
+use super::{EncodedState, FetchOutcome, QuorumRead, ReadTarget, encoded};
 use crate::{
-    coordinate::{Coordinator, fallbacks::Fallbacks, response_tracker::is_open},
-    replica::{self, place::Place},
-    request::{Due, HOP_LIMIT, SILENCE_SHARE, trace::Traced},
+    coordinate::{Coordinator, fallbacks::Fallbacks, response_tracker::may_still_respond},
+    replica::{self, route::KeyRoute},
+    request::{HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR, RequestContext, trace::TraceHandle},
 };
 
-/// What is certain of a replica.
+/// The outcome of verifying or repairing one replica.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Assured {
-    /// It held what was found.
-    Held,
-    /// It holds it now.
+enum RepairOutcome {
+    /// The replica already had the joined state.
+    AlreadyCurrent,
+    /// The replica has stored the joined state.
     Repaired,
-    /// Nothing.
-    No,
+    /// The replica did not confirm that it has the joined state.
+    Failed,
 }
 
-impl Assured {
-    fn by(repaired: bool) -> Assured {
-        if repaired { Assured::Repaired } else { Assured::No }
+impl RepairOutcome {
+    fn from_success(repaired: bool) -> RepairOutcome {
+        if repaired { RepairOutcome::Repaired } else { RepairOutcome::Failed }
     }
 }
 
-/// Replicas of which something will be certain soon.
+/// The in-flight repairs of a blocking read.
 #[derive(Default)]
-struct Sending {
-    steps: FuturesUnordered<Boxed<(Who, Assured)>>,
-    /// The seats for which they count.
-    seats: Vec<NodeId>,
+struct PendingRepairs {
+    steps: FuturesUnordered<BoxFuture<(ReadTarget, RepairOutcome)>>,
+    /// The replica slots that the repairs count for.
+    slots: Vec<NodeId>,
 }
 
-impl Sending {
-    fn push(&mut self, who: Who, step: Boxed<(Who, Assured)>) {
-        let (Who::Owner(owner) | Who::StandIn(_, owner)) = who;
-        self.seats.push(owner);
+impl PendingRepairs {
+    fn push(&mut self, target: ReadTarget, step: BoxFuture<(ReadTarget, RepairOutcome)>) {
+        let (ReadTarget::Owner(owner) | ReadTarget::Fallback(_, owner)) = target;
+        self.slots.push(owner);
         self.steps.push(step);
     }
 
-    async fn next(&mut self) -> Option<(Who, Assured)> {
-        let (who, assured) = self.steps.next().await?;
-        let (Who::Owner(owner) | Who::StandIn(_, owner)) = who;
-        if let Some(index) = self.seats.iter().position(|seat| *seat == owner) {
-            self.seats.remove(index);
+    async fn next(&mut self) -> Option<(ReadTarget, RepairOutcome)> {
+        let (target, repair_outcome) = self.steps.next().await?;
+        let (ReadTarget::Owner(owner) | ReadTarget::Fallback(_, owner)) = target;
+        if let Some(index) = self.slots.iter().position(|slot| *slot == owner) {
+            self.slots.remove(index);
         }
-        Some((who, assured))
+        Some((target, repair_outcome))
     }
 
-    /// Seats in this set that are sure, or may soon be.
-    fn may_be_sure(&self, sure: &Tally, set: &[NodeId]) -> usize {
-        let may_be = |owner: &&NodeId| sure.has_acked(**owner) || self.seats.contains(*owner);
-        set.iter().filter(may_be).count()
+    /// Returns the number of slots in `set` that have acknowledged or have a repair in flight.
+    fn potential_acks(&self, tally: &QuorumTally, set: &[NodeId]) -> usize {
+        let may_ack = |owner: &&NodeId| tally.has_acked(**owner) || self.slots.contains(*owner);
+        set.iter().filter(may_ack).count()
     }
 }
 
-impl Read {
-    /// Waits until so many replicas hold what was found, fsynced, that any later read of as many as this one meets one of
-    /// them: n - r + 1, as if the read were a write. And not fewer than the read itself needed.
-    pub(super) async fn make_sure(&mut self, joined: &Replica) -> Result<(), Failure> {
+impl QuorumRead {
+    /// Waits until the joined state is fsynced on enough replicas that any later read with the same
+    /// r overlaps them: n - r + 1, as for a write, and at least r.
+    pub(super) async fn repair_blocking(
+        &mut self,
+        joined: &WatermarkedState,
+    ) -> Result<(), Failure> {
         let state = encoded(&joined.state);
         if state.is_empty() {
-            return Ok(()); // there is nothing that a later read could miss
+            return Ok(()); // There is nothing that a later read could miss.
         }
-        let needs = self.needed_to_be_sure();
-        let mut sure = {
-            let owners = self.place.owners_to_read(self.reader.quorum.n());
-            Tally::new(owners, needs, self.reader.quorum.sloppy())
+        let needs = self.blocking_repair_quorum();
+        let mut tally = {
+            let owners = self.route.owners_to_read(self.options.quorum.n());
+            QuorumTally::new(owners, needs, self.options.quorum.sloppy())
         };
-        let mut sending = Sending::default();
-        for (who, answer) in &self.answers {
-            match who {
-                // whoever is in doubt is brought it in any case: its answer to that tells whether it still counts as an owner
-                _ if answer.state != state || self.is_in_doubt(who.node()) => {
-                    sending.push(*who, self.repair(*who, joined, &state));
+        let mut repairs = PendingRepairs::default();
+        for (target, response) in &self.responses {
+            match target {
+                // Always repair an unverified replica: its response shows whether it still counts
+                // as an owner.
+                _ if response.state != state || self.is_unverified(target.node()) => {
+                    repairs.push(*target, self.repair(*target, joined, &state));
                 }
-                Who::Owner(owner) => {
-                    sure.add(*owner, Vote::Durable);
+                ReadTarget::Owner(owner) => {
+                    tally.add(*owner, ReplicaVote::Durable);
                 }
-                Who::StandIn(_, owner) => {
-                    sure.add_stand_in(*owner, Vote::Durable);
+                ReadTarget::Fallback(_, owner) => {
+                    tally.add_fallback(*owner, ReplicaVote::Durable);
                 }
             }
         }
-        // who has been asked and has not answered, or has nothing but damage, may be brought it all the same
-        let unheard = self.reports.iter().filter(|report| {
-            let owner = report.stands_in_for.is_none();
-            owner && (is_open(report.outcome) || report.outcome == Outcome::Corrupt)
+        // Owners that have not responded, or have only a corrupt record, can still be repaired.
+        let unconfirmed = self.reports.iter().filter(|report| {
+            let owner = report.fallback_for.is_none();
+            owner
+                && (may_still_respond(report.outcome) || report.outcome == ReplicaOutcome::Corrupt)
         });
-        let unheard: Vec<NodeId> = unheard.map(|report| NodeId(report.node)).collect();
+        let unconfirmed: Vec<NodeId> = unconfirmed.map(|report| NodeId(report.node)).collect();
         self.reserve
-            .extend(unheard.into_iter().filter(|owner| *owner != self.coordinator.cluster.id));
+            .extend(unconfirmed.into_iter().filter(|owner| *owner != self.coordinator.cluster.id));
         let now = self.coordinator.clock.now();
-        let patience = self.due.deadline.saturating_duration_since(now) / SILENCE_SHARE;
-        let mut silence_ends = now + patience;
+        let timeout = self.ctx.deadline.saturating_duration_since(now) / RESPONSE_TIMEOUT_DIVISOR;
+        let mut give_up_at = now + timeout;
         let sets = self.sets.clone();
-        while sure.is_pending() {
+        while tally.is_pending() {
             for set in &sets {
-                while sending.may_be_sure(&sure, set) < usize::from(needs.acks)
-                    && self.assure_another(set, &mut sending, joined, &state)
+                while repairs.potential_acks(&tally, set) < usize::from(needs.acks)
+                    && self.repair_next_replica(set, &mut repairs, joined, &state)
                 {}
             }
-            if sending.steps.is_empty() {
+            if repairs.steps.is_empty() {
                 let mut another = false;
                 for set in &sets {
-                    another |= self.assure_another(set, &mut sending, joined, &state);
+                    another |= self.repair_next_replica(set, &mut repairs, joined, &state);
                 }
                 if !another {
                     break;
                 }
             }
-            let next = silence_ends.min(self.due.deadline);
-            let Ok(Some((who, assured))) = tokio::time::timeout_at(next, sending.next()).await
+            let next = give_up_at.min(self.ctx.deadline);
+            let Ok(Some((target, repair_outcome))) =
+                tokio::time::timeout_at(next, repairs.next()).await
             else {
-                if next == self.due.deadline {
+                if next == self.ctx.deadline {
                     break;
                 }
-                silence_ends += patience;
+                give_up_at += timeout;
                 for set in &sets {
-                    self.assure_another(set, &mut sending, joined, &state);
+                    self.repair_next_replica(set, &mut repairs, joined, &state);
                 }
                 continue;
             };
-            let vote = if assured == Assured::No { Vote::Refused } else { Vote::Durable };
-            match who {
-                Who::Owner(owner) => sure.add(owner, vote),
-                Who::StandIn(_, owner) => sure.add_stand_in(owner, vote),
+            let vote = if repair_outcome == RepairOutcome::Failed {
+                ReplicaVote::Refused
+            } else {
+                ReplicaVote::Durable
             };
-            match assured {
-                Assured::No => {
-                    let (Who::Owner(owner) | Who::StandIn(_, owner)) = who;
-                    self.vacant.push_back(owner);
+            match target {
+                ReadTarget::Owner(owner) => tally.add(owner, vote),
+                ReadTarget::Fallback(_, owner) => tally.add_fallback(owner, vote),
+            };
+            match repair_outcome {
+                RepairOutcome::Failed => {
+                    let (ReadTarget::Owner(owner) | ReadTarget::Fallback(_, owner)) = target;
+                    self.vacant_slots.push_back(owner);
                 }
-                Assured::Held => {}
-                Assured::Repaired => {
+                RepairOutcome::AlreadyCurrent => {}
+                RepairOutcome::Repaired => {
                     self.coordinator.count_repair();
-                    self.repaired.push(who.node().0);
-                    if let Some((_, answer)) = self.answers.iter_mut().find(|(at, _)| *at == who) {
-                        answer.state = state.clone();
+                    self.repaired.push(target.node().0);
+                    if let Some((_, response)) =
+                        self.responses.iter_mut().find(|(at, _)| *at == target)
+                    {
+                        response.state = state.clone();
                     }
                 }
             }
         }
-        match sure.outcome() {
-            Verdict::Won => Ok(()),
-            Verdict::Lost | Verdict::Pending => {
-                let late = self.due.deadline <= self.coordinator.clock.now();
+        match tally.outcome() {
+            TallyOutcome::Reached => Ok(()),
+            TallyOutcome::Failed | TallyOutcome::Pending => {
+                let late = self.ctx.deadline <= self.coordinator.clock.now();
                 let code = match late {
                     true => ErrorCode::DeadlinePassed,
                     false => ErrorCode::ReadQuorumNotMet,
                 };
                 Err(Failure {
                     code,
-                    effect: Effect::NotApplied,
-                    got: sure.acks(),
+                    effect: WriteEffect::NotApplied,
+                    received: tally.acks(),
                     needed: needs.acks,
                     retry_after_ms: 0,
                     detail: format!(
-                        "{} of {} replicas hold for certain what was found; without repair=blocking it can be read",
-                        sure.acks(),
+                        "blocking read repair was confirmed by only {} of {} replicas; the \
+                             key can be read without repair=blocking",
+                        tally.acks(),
                         needs.acks
                     ),
                     receipt: Some(Box::new(self.receipt())),
@@ -178,135 +197,158 @@ impl Read {
         }
     }
 
-    /// Whether this replica's answer did not count as an owner's, because it may have lost something.
-    fn is_in_doubt(&self, node: NodeId) -> bool {
+    /// Returns true if this replica's response did not count as an owner's because it may have lost
+    /// data.
+    fn is_unverified(&self, node: NodeId) -> bool {
         let mut reports = self.reports.iter();
-        self.unheard.contains(&node)
-            || reports.any(|report| report.node == node.0 && report.outcome == Outcome::InDoubt)
+        self.unconfirmed.contains(&node)
+            || reports
+                .any(|report| report.node == node.0 && report.outcome == ReplicaOutcome::Unverified)
     }
 
-    fn needed_to_be_sure(&self) -> Needs {
-        let (n, Needs { acks, owners, durable }) =
-            (self.reader.quorum.n(), self.reader.quorum.of_read());
+    fn blocking_repair_quorum(&self) -> QuorumRequirements {
+        let (n, QuorumRequirements { acks, owners, durable }) =
+            (self.options.quorum.n(), self.options.quorum.read_requirements());
         let owners = match owners {
             0 => 0,
             owners => owners.max(n + 1 - owners),
         };
-        Needs { acks: acks.max(n + 1 - acks).max(owners), owners, durable }
+        QuorumRequirements { acks: acks.max(n + 1 - acks).max(owners), owners, durable }
     }
 
-    /// Makes sure of the next owner in this set that was not asked yet; when there is none, of a fallback in the seat of an
-    /// owner that is out of reach.
-    fn assure_another(
+    /// Starts verifying the next unqueried owner in `set`. If there is none, repairs a fallback for
+    /// an unreachable owner. Returns false if neither is available.
+    fn repair_next_replica(
         &mut self,
         set: &[NodeId],
-        sending: &mut Sending,
-        joined: &Replica,
+        repairs: &mut PendingRepairs,
+        joined: &WatermarkedState,
         state: &Bytes,
     ) -> bool {
         while let Some(index) = self.reserve.iter().position(|owner| set.contains(owner)) {
-            let owner = self.reserve.remove(index).expect("it was found there");
+            let owner = self.reserve.remove(index).expect("the index is valid");
             if !self.coordinator.cluster.failure_detector.is_down(owner) {
-                sending.push(Who::Owner(owner), self.assure(owner, joined, state));
+                repairs.push(ReadTarget::Owner(owner), self.verify_or_repair(owner, joined, state));
                 return true;
             }
-            self.vacant.push_back(owner);
+            self.vacant_slots.push_back(owner);
         }
-        let Some(index) = self.vacant.iter().position(|owner| set.contains(owner)) else {
+        let Some(index) = self.vacant_slots.iter().position(|owner| set.contains(owner)) else {
             return false;
         };
-        let owner = self.vacant.remove(index).expect("it was found there");
-        let Some(fallback) = self.stand_ins.next(&self.coordinator.cluster) else {
-            self.vacant.push_front(owner);
+        let owner = self.vacant_slots.remove(index).expect("the index is valid");
+        let Some(fallback) = self.fallbacks.next(&self.coordinator.cluster) else {
+            self.vacant_slots.push_front(owner);
             return false;
         };
-        let who = Who::StandIn(fallback, owner);
-        sending.push(who, self.repair(who, joined, state));
+        let target = ReadTarget::Fallback(fallback, owner);
+        repairs.push(target, self.repair(target, joined, state));
         true
     }
 
-    /// Asks an owner what it holds, and brings it the state if that is less.
-    fn assure(&self, owner: NodeId, joined: &Replica, state: &Bytes) -> Boxed<(Who, Assured)> {
-        let who = Who::Owner(owner);
-        let asked =
-            self.fetch(who, Some(Held { state: joined.state.clone(), bytes: state.clone() }));
-        let repaired = self.repair(who, joined, state);
+    /// Fetches an owner's state and sends it the joined state if it is stale.
+    fn verify_or_repair(
+        &self,
+        owner: NodeId,
+        joined: &WatermarkedState,
+        state: &Bytes,
+    ) -> BoxFuture<(ReadTarget, RepairOutcome)> {
+        let target = ReadTarget::Owner(owner);
+        let fetch_call = self.fetch(
+            target,
+            Some(EncodedState { state: joined.state.clone(), bytes: state.clone() }),
+        );
+        let repaired = self.repair(target, joined, state);
         let joined = joined.state.clone();
         Box::pin(async move {
-            match asked.await.1 {
-                Fetched::State(held)
-                    if State::decode(&held.state).is_ok_and(|held| held.covers(&joined)) =>
+            match fetch_call.await.1 {
+                FetchOutcome::State(held)
+                    if CrdtState::decode(&held.state).is_ok_and(|held| held.covers(&joined)) =>
                 {
-                    (who, Assured::Held)
+                    (target, RepairOutcome::AlreadyCurrent)
                 }
-                Fetched::State(_) | Fetched::InDoubt(..) | Fetched::Nothing | Fetched::Corrupt => {
-                    repaired.await
-                }
-                Fetched::Down | Fetched::Refused | Fetched::Stale | Fetched::TooLarge(_) => {
-                    (who, Assured::No)
-                }
+                FetchOutcome::State(_)
+                | FetchOutcome::Unverified(..)
+                | FetchOutcome::Nothing
+                | FetchOutcome::Corrupt => repaired.await,
+                FetchOutcome::Down
+                | FetchOutcome::Refused
+                | FetchOutcome::Stale
+                | FetchOutcome::TooLarge(_) => (target, RepairOutcome::Failed),
             }
         })
     }
 
-    /// Brings a state to a replica, fsynced.
-    fn repair(&self, who: Who, joined: &Replica, state: &Bytes) -> Boxed<(Who, Assured)> {
-        if who.node() == self.coordinator.cluster.id {
-            let row = &self.place.row;
-            let kept = match who {
+    /// Writes the joined state durably to a replica.
+    fn repair(
+        &self,
+        target: ReadTarget,
+        joined: &WatermarkedState,
+        state: &Bytes,
+    ) -> BoxFuture<(ReadTarget, RepairOutcome)> {
+        if target.node() == self.coordinator.cluster.id {
+            let row = &self.route.row;
+            let commit = match target {
                 _ if self.is_stale() => None,
-                Who::Owner(_) => {
-                    replica::join(&self.coordinator.replica, row, joined.clone(), Ack::Durable).ok()
+                ReadTarget::Owner(_) => {
+                    replica::join(&self.coordinator.replica, row, joined.clone(), AckLevel::Durable)
+                        .ok()
                 }
-                Who::StandIn(_, owner) => {
-                    self.coordinator.replica.hints.keep(owner, row, &joined.state).ok().flatten()
+                ReadTarget::Fallback(_, owner) => {
+                    self.coordinator.replica.hints.merge(owner, row, &joined.state).ok().flatten()
                 }
             };
-            let (coordinator, is_owner) = (self.coordinator.clone(), matches!(who, Who::Owner(_)));
+            let (coordinator, is_owner) =
+                (self.coordinator.clone(), matches!(target, ReadTarget::Owner(_)));
             return Box::pin(async move {
-                match kept {
+                match commit {
                     Some(ticket) => {
-                        let is_kept = ticket.done().await.is_ok();
+                        let is_durable = ticket.done().await.is_ok();
                         (
-                            who,
-                            Assured::by(
-                                is_kept
+                            target,
+                            RepairOutcome::from_success(
+                                is_durable
                                     && !(is_owner
                                         && coordinator.replica.lifecycle.may_be_outdated()),
                             ),
                         )
                     }
-                    None => (who, Assured::No),
+                    None => (target, RepairOutcome::Failed),
                 }
             });
         }
-        let replicate = Replicate {
-            hint_for: match who {
-                Who::Owner(_) => None,
-                Who::StandIn(_, owner) => Some(owner.0),
+        let replicate = ReplicateRequest {
+            hint_for: match target {
+                ReadTarget::Owner(_) => None,
+                ReadTarget::Fallback(_, owner) => Some(owner.0),
             },
-            floor: joined.floor.clone(),
-            ..Replicate::durably(self.place.key.clone(), state.clone())
+            watermark: joined.watermark.clone(),
+            ..ReplicateRequest::durable(self.route.key.clone(), state.clone())
         };
         let sent =
-            send(self.coordinator.clone(), self.place.clone(), who.node(), replicate, self.due);
-        Box::pin(async move { (who, Assured::by(sent.await)) })
+            send(self.coordinator.clone(), self.route.clone(), target.node(), replicate, self.ctx);
+        Box::pin(async move { (target, RepairOutcome::from_success(sent.await)) })
     }
 
-    /// Read repair: gathers the answers still on their way, then sends the joined state to whoever lacks part of it.
-    pub(super) async fn mend(mut self, mut joined: Replica, mut behind: Vec<NodeId>) {
-        let known = self.answers.len();
-        let deadline = self.due.deadline;
-        self.stand_ins = Fallbacks::none();
-        while let Ok(Some((who, fetched))) =
-            tokio::time::timeout_at(deadline, self.asked.next()).await
+    /// Waits for the remaining in-flight responses, then sends the joined state to all stale
+    /// owners.
+    pub(super) async fn repair_in_background(
+        mut self,
+        mut joined: WatermarkedState,
+        mut behind: Vec<NodeId>,
+    ) {
+        let initial_responses = self.responses.len();
+        let deadline = self.ctx.deadline;
+        self.fallbacks = Fallbacks::none();
+        while let Ok(Some((target, fetched))) =
+            tokio::time::timeout_at(deadline, self.in_flight.next()).await
         {
-            self.count(who, fetched);
+            self.record_response(target, fetched);
         }
-        if self.answers.len() > known {
+        if self.responses.len() > initial_responses {
             let Ok(all) = self.joined() else { return };
             joined = all;
-            behind = self.behind(&encoded(&joined.state));
+            behind = self.stale_owners(&encoded(&joined.state));
         }
         let state = encoded(&joined.state);
         if state.is_empty() {
@@ -314,16 +356,16 @@ impl Read {
         }
         for owner in behind {
             let done = if owner == self.coordinator.cluster.id {
-                match self.repair(Who::Owner(owner), &joined, &state).await {
-                    (_, Assured::Repaired) => true,
-                    (_, Assured::Held | Assured::No) => false,
+                match self.repair(ReadTarget::Owner(owner), &joined, &state).await {
+                    (_, RepairOutcome::Repaired) => true,
+                    (_, RepairOutcome::AlreadyCurrent | RepairOutcome::Failed) => false,
                 }
             } else {
-                let replicate = Replicate {
-                    floor: joined.floor.clone(),
-                    ..Replicate::durably(self.place.key.clone(), state.clone())
+                let replicate = ReplicateRequest {
+                    watermark: joined.watermark.clone(),
+                    ..ReplicateRequest::durable(self.route.key.clone(), state.clone())
                 };
-                send(self.coordinator.clone(), self.place.clone(), owner, replicate, self.due).await
+                send(self.coordinator.clone(), self.route.clone(), owner, replicate, self.ctx).await
             };
             if done {
                 self.coordinator.count_repair();
@@ -332,28 +374,31 @@ impl Read {
     }
 }
 
-/// Sends a repaired state. It has time of its own: the request it came from is over.
+/// Sends the joined state to a replica. Uses a new deadline because the original request may have
+/// ended.
 async fn send(
     coordinator: Arc<Coordinator>,
-    place: Place,
+    route: KeyRoute,
     owner: NodeId,
-    replicate: Replicate,
-    due: Due,
+    replicate: ReplicateRequest,
+    ctx: RequestContext,
 ) -> bool {
-    let deadline = coordinator.clock.now() + HOP_LIMIT;
+    let deadline = coordinator.clock.now() + HOP_TIMEOUT;
     let is_owner = replicate.hint_for.is_none();
-    let envelope =
-        place.envelope(&coordinator.cluster, Due { deadline, traced: Traced::No, ..due });
+    let envelope = route.envelope(
+        &coordinator.cluster,
+        RequestContext { deadline, traced: TraceHandle::Off, ..ctx },
+    );
     let call = coordinator.cluster.transport.call(
         owner,
-        Lane::Bulk,
+        Channel::Bulk,
         envelope,
         Request::Replicate(replicate),
     );
-    let answer = tokio::time::timeout_at(deadline, call).await;
-    if let Ok(Ok((_, Reply::Replicated(done)))) = &answer {
+    let response = tokio::time::timeout_at(deadline, call).await;
+    if let Ok(Ok((_, Reply::Replicated(done)))) = &response {
         coordinator.cluster.restart_fence.observe(owner, done.fence);
     }
-    // an owner that may be none any more makes nothing sure
-    matches!(answer, Ok(Ok((_, Reply::Replicated(done)))) if !(is_owner && done.may_be_outdated))
+    // An acknowledgement does not count if the node may no longer be an owner.
+    matches!(response, Ok(Ok((_, Reply::Replicated(done)))) if !(is_owner && done.may_be_outdated))
 }

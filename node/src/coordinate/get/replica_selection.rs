@@ -1,10 +1,12 @@
-//! Replica selection: which owners a read asks. Enough in each owner set, and no more. Pure.
+//! Replica selection for reads: picks the minimum number of owners from each owner set. Does no
+//! I/O.
 //!
-//! A partition that moves has two sets, and most owners are in both: one answer then counts twice.
+//! A moving partition has two owner sets. Most owners are in both, and their responses count for
+//! each.
 //!
 //! ```text
-//!   r = 2    old  n1 n2 n3     n1 and n2 are enough; n3 and n4 wait in reserve
-//!            new  n1 n2 n4     n1 does not answer: n3 is asked for old, n4 for new
+//!   r = 2    old  n1 n2 n3     n1 and n2 nodes_with_verb select_owners; n3 and n4 nodes_with_verb in reserve
+//!            new  n1 n2 n4     if n1 fails, n3 is queried for old and n4 for new
 //! ```
 
 use std::collections::VecDeque;
@@ -12,48 +14,53 @@ use std::collections::VecDeque;
 use atoll_ring::{NodeId, OwnerSet};
 use smallvec::{SmallVec, smallvec};
 
-/// The owners in the order in which to ask them, and how many at once. Given is the best order as far as one is as good as
-/// another.
-pub(super) fn enough(order: &[NodeId], sets: &[OwnerSet], needed: u8) -> (VecDeque<NodeId>, usize) {
-    let mut short: SmallVec<[u8; 2]> = smallvec![needed; sets.len()];
-    let (mut asked, mut reserve) = (VecDeque::new(), VecDeque::new());
+/// Returns the owners in query order and the number to query initially. `order` lists them by
+/// preference.
+pub(super) fn select_owners(
+    order: &[NodeId],
+    sets: &[OwnerSet],
+    needed: u8,
+) -> (VecDeque<NodeId>, usize) {
+    let mut shortfall: SmallVec<[u8; 2]> = smallvec![needed; sets.len()];
+    let (mut selected, mut reserve) = (VecDeque::new(), VecDeque::new());
     for owner in order {
-        let of = |set: &OwnerSet| set.contains(owner);
-        if !sets.iter().zip(&short).any(|(set, short)| *short > 0 && of(set)) {
+        let is_member = |set: &OwnerSet| set.contains(owner);
+        if !sets.iter().zip(&shortfall).any(|(set, shortfall)| *shortfall > 0 && is_member(set)) {
             reserve.push_back(*owner);
             continue;
         }
-        asked.push_back(*owner);
-        for (set, short) in sets.iter().zip(&mut short) {
-            *short = short.saturating_sub(u8::from(of(set)));
+        selected.push_back(*owner);
+        for (set, shortfall) in sets.iter().zip(&mut shortfall) {
+            *shortfall = shortfall.saturating_sub(u8::from(is_member(set)));
         }
     }
-    let at_once = asked.len();
-    asked.append(&mut reserve);
-    (asked, at_once)
+    let initial_count = selected.len();
+    selected.append(&mut reserve);
+    (selected, initial_count)
 }
 
-/// Takes from the reserve whoever is asked when this owner gives no answer, or when one more answer is wanted in every set:
-/// an owner for each set, and one for both if there is one. Says too whether every such set got somebody.
-pub(super) fn instead_of(
+/// Removes from `reserve` the replacements for the owner `silent`, or one extra owner per set if it
+/// is `None`. Prefers a single owner that is in all affected sets. Also returns whether every
+/// affected set got a replacement.
+pub(super) fn select_replacements(
     reserve: &mut VecDeque<NodeId>,
     sets: &[OwnerSet],
     silent: Option<NodeId>,
 ) -> (Vec<NodeId>, bool) {
-    let concerned = |set: &&OwnerSet| silent.is_none_or(|silent| set.contains(&silent));
-    let concerned: Vec<&OwnerSet> = sets.iter().filter(concerned).collect();
+    let affected = |set: &&OwnerSet| silent.is_none_or(|silent| set.contains(&silent));
+    let affected: Vec<&OwnerSet> = sets.iter().filter(affected).collect();
     if let Some(index) =
-        reserve.iter().position(|next| concerned.iter().all(|set| set.contains(next)))
+        reserve.iter().position(|next| affected.iter().all(|set| set.contains(next)))
     {
         return (reserve.remove(index).into_iter().collect(), true);
     }
     let mut next = Vec::new();
-    for set in &concerned {
+    for set in &affected {
         if let Some(index) = reserve.iter().position(|next| set.contains(next)) {
             next.extend(reserve.remove(index));
         }
     }
-    let all = next.len() == concerned.len();
+    let all = next.len() == affected.len();
     (next, all)
 }
 
@@ -65,14 +72,14 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    /// Always the first ones that are of use to a set that lacks answers; in both sets there are enough of them then.
+    /// The selection is the first owners that belong to a set that still needs responses.
     #[test]
-    fn those_asked_first_are_enough_in_both_sets_and_none_is_too_many() {
+    fn initial_selection_is_minimal_and_meets_the_quorum_in_both_sets() {
         let check = |order: &[u32], sets: &[&[u32]], needed: u8, first: &[u32], rest: &[u32]| {
             let sets: Vec<OwnerSet> = sets.iter().map(|set| nodes(set).into()).collect();
-            let (mut asked, at_once) = enough(&nodes(order), &sets, needed);
-            let reserve = asked.split_off(at_once);
-            assert_eq!(Vec::from(asked), nodes(first), "{order:?} in {sets:?}, {needed}");
+            let (mut selected, initial_count) = select_owners(&nodes(order), &sets, needed);
+            let reserve = selected.split_off(initial_count);
+            assert_eq!(Vec::from(selected), nodes(first), "{order:?} in {sets:?}, {needed}");
             assert_eq!(Vec::from(reserve), nodes(rest), "{order:?} in {sets:?}, {needed}");
         };
         check(&[2, 1, 3], &[&[1, 2, 3]], 2, &[2, 1], &[3]);
@@ -84,14 +91,13 @@ mod tests {
         check(&[1, 2, 3, 4, 5, 6], &[&[1, 2, 3], &[4, 5, 6]], 2, &[1, 2, 4, 5], &[3, 6]);
     }
 
-    /// Whoever takes the place of a silent owner counts where that owner would have counted.
     #[test]
-    fn each_set_of_a_silent_owner_gets_another() {
+    fn unresponsive_owner_is_replaced_in_each_of_its_sets() {
         let sets = [nodes(&[1, 2, 3]).into(), nodes(&[1, 2, 4]).into()];
         let check =
             |reserve: &[u32], silent: Option<u32>, next: &[u32], all: bool, left: &[u32]| {
                 let mut queue = VecDeque::from(nodes(reserve));
-                let outcome = instead_of(&mut queue, &sets, silent.map(NodeId));
+                let outcome = select_replacements(&mut queue, &sets, silent.map(NodeId));
                 assert_eq!(outcome, (nodes(next), all), "{reserve:?} for {silent:?}");
                 assert_eq!(Vec::from(queue), nodes(left), "{reserve:?} for {silent:?}");
             };

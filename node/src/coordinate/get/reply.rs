@@ -1,235 +1,252 @@
-//! What the client of a read hears: what was found, or why too few have answered.
+//! Builds the reply to a read: the result, or an error that explains why the quorum was not met.
 
 use std::borrow::Cow;
 
-use atoll_antientropy::{Dot, Floor, Replica, State};
+use atoll_antientropy::{CrdtState, Dot, GcWatermark, WatermarkedState};
 use atoll_ring::{NodeId, OwnerSet};
-use atoll_wire::{Effect, ErrorCode, Failure, Found, Outcome, Receipt, Repair, ReplicaReport};
+use atoll_wire::{
+    ErrorCode, Failure, ReadRepairMode, ReadResponse, Receipt, ReplicaOutcome, ReplicaReport,
+    WriteEffect,
+};
 use bytes::Bytes;
 
-use super::{Read, Who, encoded};
-use crate::coordinate::{LEFT_BEHIND, response_tracker::BOTH_SETS};
+use super::{QuorumRead, ReadTarget, encoded};
+use crate::coordinate::{STALE_VIEW_REASON, response_tracker::JOINT_QUORUM_SUFFIX};
 
-impl Read {
-    /// Owners whose answer is not this state, and those whose record is damaged. A hint is not improved.
-    pub(super) fn behind(&self, state: &Bytes) -> Vec<NodeId> {
-        let answered = self.answers.iter().filter(|(_, answer)| answer.state != state);
-        let behind = answered.filter_map(|(who, _)| match who {
-            Who::Owner(owner) => Some(*owner),
-            Who::StandIn(..) => None,
+impl QuorumRead {
+    /// Returns the owners whose state differs from `state` or whose record is corrupt. Hints are
+    /// not repaired.
+    pub(super) fn stale_owners(&self, state: &Bytes) -> Vec<NodeId> {
+        let answered = self.responses.iter().filter(|(_, response)| response.state != state);
+        let behind = answered.filter_map(|(target, _)| match target {
+            ReadTarget::Owner(owner) => Some(*owner),
+            ReadTarget::Fallback(..) => None,
         });
         let damaged = self.reports.iter().filter(|report| {
-            let owner = report.stands_in_for.is_none();
-            owner && report.outcome == Outcome::Corrupt && !self.repaired.contains(&report.node)
+            let owner = report.fallback_for.is_none();
+            owner
+                && report.outcome == ReplicaOutcome::Corrupt
+                && !self.repaired.contains(&report.node)
         });
         let damaged = damaged.map(|report| NodeId(report.node));
         match state.is_empty() {
-            true => Vec::new(), // nothing was found that anybody could lack
+            true => Vec::new(), // The key has no state, so there is nothing to repair.
             false => behind.chain(damaged).collect(),
         }
     }
 
-    /// Joins what came, answers, and mends in the background whoever was behind.
-    pub(super) fn found(mut self, joined: Replica) -> Found {
-        let state = match &self.answers[..] {
-            // the usual case: nothing was joined, so nothing has to be encoded
+    /// Builds the reply from the joined state and starts background repair of stale owners.
+    pub(super) fn into_reply(mut self, joined: WatermarkedState) -> ReadResponse {
+        let state = match &self.responses[..] {
+            // Common case: all responses are equal, so the state does not need re-encoding.
             [(_, first), rest @ ..] if rest.iter().all(|(_, other)| other == first) => {
                 first.state.clone()
             }
             _ => encoded(&joined.state),
         };
-        let behind = self.behind(&state);
-        let was_behind = self.answers.iter().filter(|(_, answer)| answer.state != state);
-        let was_behind: Vec<u32> = was_behind.map(|(who, _)| who.node().0).collect();
+        let behind = self.stale_owners(&state);
+        let was_behind = self.responses.iter().filter(|(_, response)| response.state != state);
+        let was_behind: Vec<u32> = was_behind.map(|(target, _)| target.node().0).collect();
         for report in &mut self.reports {
             let was_behind =
                 was_behind.contains(&report.node) || self.repaired.contains(&report.node);
-            if was_behind && report.outcome == Outcome::Current {
-                report.outcome = Outcome::Behind;
+            if was_behind && report.outcome == ReplicaOutcome::Current {
+                report.outcome = ReplicaOutcome::Behind;
             }
         }
-        let unfinished = !behind.is_empty() || !self.asked.is_empty();
-        let room = match self.reader.repair != Repair::None && unfinished {
-            true => self.coordinator.room_to_mend(),
+        let unfinished = !behind.is_empty() || !self.in_flight.is_empty();
+        let permit = match self.options.repair != ReadRepairMode::None && unfinished {
+            true => self.coordinator.try_acquire_repair_permit(),
             false => None,
         };
-        if room.is_some() {
+        if permit.is_some() {
             self.repaired.extend(behind.iter().map(|owner| owner.0));
         }
-        let receipt = match room.is_some() {
+        let receipt = match permit.is_some() {
             true => self.receipt(),
             false => {
-                let replicas = std::mem::take(&mut self.reports); // nobody goes on with them
+                // No background repair will need them.
+                let replicas = std::mem::take(&mut self.reports);
                 Receipt { replicas, ..self.receipt() }
             }
         };
 
         let reading = joined.state.read(self.coordinator.clock.wall_ms());
         let alive: Vec<Dot> = joined.state.values().map(|(dot, _)| dot.clone()).collect();
-        // a session goes on knowing what only floors remember by now, in one interval per actor
+        // Keep garbage-collected events in the session's context, as one interval per actor.
         let mut known = Cow::Borrowed(joined.state.context());
-        if !known.covers(&self.reader.to_know) {
-            let collected = Floor::above(&self.reader.to_know.without(&known));
+        if !known.covers(&self.options.required_context) {
+            let collected = GcWatermark::covering(&self.options.required_context.without(&known));
             known.to_mut().join(collected.context());
         }
-        let found = Found {
-            context: self.place.seal(&self.coordinator.cluster, &known, &alive),
+        let found = ReadResponse {
+            context: self.route.seal_context(&self.coordinator.cluster, &known, &alive),
             receipt,
             reading: reading.encode().into(),
         };
-        if let Some(room) = room {
+        if let Some(permit) = permit {
             let coordinator = self.coordinator.clone();
-            coordinator.tasks.spawn_in(self.place.scope(), async move {
-                self.mend(joined, behind).await;
-                drop(room);
+            coordinator.tasks.spawn_in(self.route.scope(), async move {
+                self.repair_in_background(joined, behind).await;
+                drop(permit);
             });
         }
         found
     }
 
-    /// The join of all answers. Equal bytes are equal states, so they are decoded once.
-    pub(super) fn joined(&self) -> Result<Replica, Failure> {
-        let mut joined: Option<Replica> = None;
-        for (index, (who, answer)) in self.answers.iter().enumerate() {
-            let seen_before = self.answers[..index].iter().any(|(_, earlier)| earlier == answer);
+    /// Returns the join of all responses. Identical responses are decoded only once.
+    pub(super) fn joined(&self) -> Result<WatermarkedState, Failure> {
+        let mut joined: Option<WatermarkedState> = None;
+        for (index, (target, response)) in self.responses.iter().enumerate() {
+            let seen_before =
+                self.responses[..index].iter().any(|(_, earlier)| earlier == response);
             if seen_before {
                 continue;
             }
-            let own = self.own.as_ref().filter(|own| own.bytes == answer.state);
+            let own = self.local_state.as_ref().filter(|own| own.bytes == response.state);
             let state = match own {
                 Some(own) => own.state.clone(),
-                None if answer.state.is_empty() => State::unknown(self.place.kind),
-                None => {
-                    self.coordinator.replica.decoded(self.place.bucket, &answer.state).ok_or_else(
-                        || {
-                            let detail =
-                                format!("{} sent bytes that are no state of the key", who.node());
-                            Failure::refused(ErrorCode::Internal, detail)
-                        },
-                    )?
-                }
+                None if response.state.is_empty() => CrdtState::unknown(self.route.kind),
+                None => self
+                    .coordinator
+                    .replica
+                    .decode_state(self.route.bucket, &response.state)
+                    .ok_or_else(|| {
+                    let detail = format!("{} returned an invalid state for the key", target.node());
+                    Failure::refused(ErrorCode::Internal, detail)
+                })?,
             };
-            let theirs = Replica { state, floor: answer.floor.clone() };
+            let replica_state = WatermarkedState { state, watermark: response.watermark.clone() };
             match &mut joined {
-                Some(joined) => joined.join(theirs),
-                None => joined = Some(theirs),
+                Some(joined) => joined.join(replica_state),
+                None => joined = Some(replica_state),
             }
         }
-        Ok(joined.unwrap_or_else(|| State::unknown(self.place.kind).into()))
+        Ok(joined.unwrap_or_else(|| CrdtState::unknown(self.route.kind).into()))
     }
 
     pub(super) fn receipt(&self) -> Receipt {
         Receipt {
-            epoch: self.place.epoch(),
+            epoch: self.route.epoch(),
             coordinator: self.coordinator.cluster.id.0,
-            n: self.reader.quorum.n(),
-            needed: self.reader.quorum.r(),
-            owners_needed: self.reader.quorum.pr(),
+            n: self.options.quorum.n(),
+            needed: self.options.quorum.r(),
+            owners_needed: self.options.quorum.pr(),
             durable_needed: 0,
             replicas: self.reports.clone(),
             hinted: Vec::new(),
             unhinted: Vec::new(),
             repaired: self.repaired.clone(),
             trace: None,
-            agreed: None,
+            consensus: None,
         }
     }
 
-    /// Whether no owner has an undamaged record: then "not found" would be a lie, and asking again is of no use.
-    fn all_damaged(&self) -> Option<Failure> {
-        let owners = || self.reports.iter().filter(|report| report.stands_in_for.is_none());
-        let damaged = |report: &ReplicaReport| report.outcome == Outcome::Corrupt;
+    /// Returns an error if no owner has an intact record. "Not found" would be wrong, and a retry
+    /// would not help.
+    fn all_corrupt_failure(&self) -> Option<Failure> {
+        let owners = || self.reports.iter().filter(|report| report.fallback_for.is_none());
+        let damaged = |report: &ReplicaReport| report.outcome == ReplicaOutcome::Corrupt;
         let none_counts =
-            owners().all(|report| damaged(report) || report.outcome == Outcome::InDoubt);
-        if self.reader.quorum.n() < self.place.bucket_n() || !none_counts || !self.damaged {
+            owners().all(|report| damaged(report) || report.outcome == ReplicaOutcome::Unverified);
+        if self.options.quorum.n() < self.route.bucket_n() || !none_counts || !self.damaged {
             return None;
         }
-        let partition = self.place.partition.0;
+        let partition = self.route.partition.0;
         let detail = format!(
-            "every copy of this key is damaged. `atoll debug dump {partition} --node NODE` shows what is left of it, and \
-             `atoll repair run {partition} --accept-loss` takes that for the truth"
+            "every replica of this key is corrupt. Inspect the remaining data with `atoll \
+                 debug dump {partition} --node NODE`, or accept the loss with `atoll repair run \
+                 {partition} --accept-loss`"
         );
         Some(Failure {
-            needed: self.reader.quorum.r(),
+            needed: self.options.quorum.r(),
             receipt: Some(Box::new(self.receipt())),
             ..Failure::refused(ErrorCode::Corrupt, detail)
         })
     }
 
-    /// Nobody who could be asked knows all that the session has seen.
-    pub(super) fn knows_too_little(&self) -> Failure {
-        let missing = self.reader.to_know.without(&self.known);
-        let heard: Vec<String> =
-            self.answers.iter().map(|(who, _)| who.node().to_string()).collect();
+    /// Returns the error for a read whose reachable replicas lack writes that the session has
+    /// observed.
+    pub(super) fn session_failure(&self) -> Failure {
+        let missing = self.options.required_context.without(&self.known_context);
+        let state: Vec<String> =
+            self.responses.iter().map(|(target, _)| target.node().to_string()).collect();
         let detail = format!(
-            "the session has seen {missing} of this key, and nobody who could be asked knows it by now ({}). What is missing is \
-             on nodes that are out of reach, or was acknowledged with --dw below -w and lost in a crash: wait, `atoll status` \
-             shows who is away; or begin a new session, which may then read backwards",
-            heard.join(", ")
+            "the session has observed {missing} for this key, but the replicas that \
+                 responded ({}) do not have it. The missing writes are on unreachable nodes, or \
+                 were acknowledged with --dw below -w and lost in a crash. Wait for the nodes to \
+                 return (see `atoll status`), or start a new session, which may read older data",
+            state.join(", ")
         );
         Failure {
-            got: self.tally.acks(),
-            needed: self.reader.quorum.r(),
+            received: self.tally.acks(),
+            needed: self.options.quorum.r(),
             receipt: Some(Box::new(self.receipt())),
             ..Failure::refused(ErrorCode::SessionNotSatisfied, detail)
         }
     }
 
-    /// Which answers did not count because of doubt, and what to do about it; for the words of an error.
-    fn doubters(&self) -> String {
-        let named = |nodes: &mut dyn Iterator<Item = NodeId>| {
+    /// Returns an error suffix that lists the unverified responses and the next step.
+    fn describe_unverified(&self) -> String {
+        let join_names = |nodes: &mut dyn Iterator<Item = NodeId>| {
             nodes.map(|node| node.to_string()).collect::<Vec<_>>().join(" and ")
         };
-        let with = |outcomes: &[Outcome]| {
+        let nodes_with = |outcomes: &[ReplicaOutcome]| {
             let reports = self.reports.iter().filter(|report| outcomes.contains(&report.outcome));
             reports.map(|report| NodeId(report.node)).collect::<Vec<_>>()
         };
-        let (in_doubt, away) = (with(&[Outcome::InDoubt]), with(&[Outcome::Down, Outcome::Silent]));
-        let (unheard, forgetful): (Vec<NodeId>, Vec<NodeId>) =
-            in_doubt.into_iter().partition(|node| self.unheard.contains(node));
-        let (is_one, unheard) = (forgetful.len() == 1, named(&mut unheard.into_iter()));
-        let forgetful = named(&mut forgetful.into_iter());
-        let mut words = String::new();
-        if !unheard.is_empty() {
-            words += &match self.unheard.contains(&self.coordinator.cluster.id) {
+        let (unverified, unreachable) = (
+            nodes_with(&[ReplicaOutcome::Unverified]),
+            nodes_with(&[ReplicaOutcome::Down, ReplicaOutcome::Silent]),
+        );
+        let (unconfirmed, recovering): (Vec<NodeId>, Vec<NodeId>) =
+            unverified.into_iter().partition(|node| self.unconfirmed.contains(node));
+        let (is_one, unconfirmed) =
+            (recovering.len() == 1, join_names(&mut unconfirmed.into_iter()));
+        let recovering = join_names(&mut recovering.into_iter());
+        let mut message = String::new();
+        if !unconfirmed.is_empty() {
+            message += &match self.unconfirmed.contains(&self.coordinator.cluster.id) {
                 true => format!("; {}", self.coordinator.replica.lifecycle.recovery.explain()),
                 false => format!(
-                    "; {unheard}: not synchronized with enough replicas since the start, so the \
-                     answer does not count (`atoll status` shows which are missing)"
+                    "; {unconfirmed}: not synchronized with enough replicas since startup, \
+                         so the response does not count (`atoll status` shows which are missing)"
                 ),
             };
         }
-        if !forgetful.is_empty() {
-            words += &match is_one {
+        if !recovering.is_empty() {
+            message += &match is_one {
                 true => format!(
-                    "; {forgetful} has lost data, and its answer does not count until it was compared with the other owners: wait, \
-                     `atoll repair status` shows how far it is"
+                    "; {recovering} has lost data, and its response does not count until it \
+                         has synchronized with the other owners (`atoll repair status` shows the \
+                         progress)"
                 ),
                 false => format!(
-                    "; {forgetful} have lost data, and their answers do not count until they were compared with the other owners: \
-                     wait, `atoll repair status` shows how far they are"
+                    "; {recovering} have lost data, and their responses do not count until \
+                         they have synchronized with the other owners (`atoll repair status` \
+                         shows the progress)"
                 ),
             };
         }
-        if !words.is_empty() && !away.is_empty() {
-            words += &format!(
-                ". That needs {}: start it, with an empty data directory if need be, or let a new node take its place (`atoll \
-                 cluster token`, then `leave --dead`)",
-                named(&mut away.into_iter())
+        if !message.is_empty() && !unreachable.is_empty() {
+            message += &format!(
+                ". This requires {}: start it, with an empty data directory if necessary, \
+                     or replace it with a new node (`atoll cluster invite`, then `leave --dead`)",
+                join_names(&mut unreachable.into_iter())
             );
         }
-        words
+        message
     }
 
-    pub(super) fn not_met(mut self, code: ErrorCode) -> Failure {
+    pub(super) fn quorum_failure(mut self, code: ErrorCode) -> Failure {
         if code == ErrorCode::DeadlinePassed {
             for report in &mut self.reports {
-                if report.outcome == Outcome::Pending {
-                    report.outcome = Outcome::Silent;
+                if report.outcome == ReplicaOutcome::Pending {
+                    report.outcome = ReplicaOutcome::Silent;
                 }
             }
         }
-        if let Some(failure) = self.all_damaged() {
+        if let Some(failure) = self.all_corrupt_failure() {
             return failure;
         }
         let acked = |set: &OwnerSet| {
@@ -237,35 +254,35 @@ impl Read {
             u8::try_from(acks).expect("a partition has at most 16 owners")
         };
         let got = self.sets.iter().map(acked).min().unwrap_or(0);
-        let both = if self.sets.len() > 1 { BOTH_SETS } else { "" };
+        let both = if self.sets.len() > 1 { JOINT_QUORUM_SUFFIX } else { "" };
         let answered = |owner: &&NodeId| {
             self.reports.iter().any(|report| {
-                let own = report.node == owner.0 && report.stands_in_for.is_none();
-                own && report.outcome == Outcome::Current
+                let own = report.node == owner.0 && report.fallback_for.is_none();
+                own && report.outcome == ReplicaOutcome::Current
             })
         };
         let owners = self.sets.iter().map(|set| set.iter().filter(answered).count());
-        let of_owners = match (self.reader.quorum.sloppy(), self.reader.quorum.pr()) {
+        let of_owners = match (self.options.quorum.sloppy(), self.options.quorum.pr()) {
             (true, pr @ 1..) => {
                 format!(", {} of {pr} from owners (--pr)", owners.min().unwrap_or(0))
             }
             (true, 0) | (false, _) => String::new(),
         };
         let when = match code {
-            ErrorCode::DeadlinePassed => "in time",
-            ErrorCode::StaleView => LEFT_BEHIND,
-            _ => "and no more can come",
+            ErrorCode::DeadlinePassed => "before the deadline",
+            ErrorCode::StaleView => STALE_VIEW_REASON,
+            _ => "and no other replica is available",
         };
         Failure {
             code,
-            effect: Effect::NotApplied,
-            got,
-            needed: self.reader.quorum.r(),
+            effect: WriteEffect::NotApplied,
+            received: got,
+            needed: self.options.quorum.r(),
             retry_after_ms: 0,
             detail: format!(
-                "{got} of {} answers {when}{of_owners}{both}{}",
-                self.reader.quorum.r(),
-                self.doubters()
+                "received only {got} of {} required responses {when}{of_owners}{both}{}",
+                self.options.quorum.r(),
+                self.describe_unverified()
             ),
             receipt: Some(Box::new(self.receipt())),
         }

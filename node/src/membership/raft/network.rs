@@ -1,17 +1,17 @@
-//! What voters say to each other, and how it travels: on the control lane, as one request with one answer.
+//! The Raft transport. Each RPC is one request and one reply on the control channel.
 //!
 //! ```text
-//!   version u8 = 1 | to u64 | postcard(question)          the answer: postcard
+//!   version u8 = 1 | to u64 | postcard(request)          response: postcard
 //! ```
 //!
-//! A message names the member it is for with its incarnation. A node that has lost memory is another member of the group
-//! than it was, and refuses what is meant for its former self.
+//! A message identifies its recipient by node and voter ID. A node that has lost data is a
+//! different group member and rejects messages addressed to its old ID.
 
 use std::{sync::Weak, time::Duration};
 
 use atoll_ring::{NodeId, View};
 use atoll_transport::CallError;
-use atoll_wire::{Lane, Raft as Message, Reply, Request};
+use atoll_wire::{Channel, RaftRequest as Message, Reply, Request};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use openraft::{
     EmptyNode, OptionalSend, RaftNetwork, RaftNetworkFactory, Snapshot, SnapshotMeta,
@@ -25,204 +25,216 @@ use openraft::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Group, LogId, Member, Vote};
+use super::{Group, LogId, RaftMember, RaftVote};
 use crate::membership::Membership;
 
 const VERSION: u8 = 1;
 
-/// By how many terms somebody may be ahead. A voter that is cut off stands for election every few seconds and never gets so far;
-/// a term near the end of the numbers would leave none for the next election.
+/// Maximum number of terms by which a peer may be ahead. An isolated voter starts an election every
+/// few seconds and never gets this far. A term near the maximum would leave none for later
+/// elections.
 const TERMS_AHEAD_MAX: u64 = 1 << 32;
 
-/// Places in the log end here: one for each millisecond in 8,900 years.
+/// Maximum log index: enough for one entry per millisecond for 8,900 years.
 const INDEX_MAX: u64 = 1 << 48;
 
-/// What a voter asks.
+/// A Raft RPC request.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Question {
-    /// Take these entries; none = I still lead.
+pub(super) enum RaftRpc {
+    /// Appends entries. An empty request is a heartbeat.
     Append(AppendEntriesRequest<Group>),
-    /// Vote for me.
+    /// Requests a vote.
     Vote(VoteRequest<u64>),
-    /// Take this view, and forget the entries that led to it.
-    Snapshot(Vote, SnapshotMeta<u64, EmptyNode>, Vec<u8>),
+    /// Installs a view as a snapshot, replacing the entries that produced it.
+    Snapshot(RaftVote, SnapshotMeta<u64, EmptyNode>, Vec<u8>),
 }
 
-impl Question {
-    /// Refuses what no voter can mean. The library takes every message for that of an honest one, and ends the process if
-    /// numbers run out.
+impl RaftRpc {
+    /// Rejects requests that no correct voter could send. openraft trusts all messages and aborts
+    /// the process if a term or index overflows.
     pub(super) fn check(&self, from: NodeId, our_term: u64) -> Result<(), String> {
-        let (vote, mut places): (Vote, Vec<LogId>) = match self {
-            Question::Append(rpc) => {
+        let (vote, mut log_ids): (RaftVote, Vec<LogId>) = match self {
+            RaftRpc::Append(rpc) => {
                 let entries = rpc.entries.iter().map(|entry| entry.log_id);
                 (rpc.vote, entries.chain(rpc.prev_log_id).chain(rpc.leader_commit).collect())
             }
-            Question::Vote(rpc) => (rpc.vote, Vec::from_iter(rpc.last_log_id)),
-            Question::Snapshot(vote, meta, view) => {
+            RaftRpc::Vote(rpc) => (rpc.vote, Vec::from_iter(rpc.last_log_id)),
+            RaftRpc::Snapshot(vote, meta, view) => {
                 View::decode(view).map_err(|error| error.to_string())?;
                 (*vote, Vec::from_iter(meta.last_log_id))
             }
         };
-        if Member(vote.leader_id.node_id).node() != from {
-            return Err(format!("{from} speaks for somebody else"));
+        if RaftMember(vote.leader_id.node_id).node() != from {
+            return Err(format!("{from} sent a Raft message on behalf of another node"));
         }
-        places.retain(|at| at.index > INDEX_MAX || at.leader_id.term > vote.leader_id.term);
-        match places.first() {
-            Some(at) => Err(format!("{from} speaks of entry {at}, which no log has")),
+        log_ids.retain(|at| at.index > INDEX_MAX || at.leader_id.term > vote.leader_id.term);
+        match log_ids.first() {
+            Some(at) => Err(format!("{from} sent the invalid log ID {at}")),
             None => check_term(&vote, our_term),
         }
     }
 }
 
-/// Refuses a term that nobody can have come to.
-fn check_term(vote: &Vote, our_term: u64) -> Result<(), String> {
+/// Rejects a term that is implausibly far ahead.
+fn check_term(vote: &RaftVote, our_term: u64) -> Result<(), String> {
     match vote.leader_id.term.saturating_sub(our_term) {
-        ahead if ahead > TERMS_AHEAD_MAX => Err(format!("term {} cannot be", vote.leader_id.term)),
+        ahead if ahead > TERMS_AHEAD_MAX => {
+            Err(format!("invalid Raft term {}: too far ahead", vote.leader_id.term))
+        }
         _ => Ok(()),
     }
 }
 
-/// For whom a message is, and the rest of it.
-pub(super) fn addressed(message: &[u8]) -> Result<(Member, &[u8]), String> {
-    let (version, rest) = message.split_first().ok_or("an empty message")?;
+/// Splits a message into its recipient and its body.
+pub(super) fn split_recipient(message: &[u8]) -> Result<(RaftMember, &[u8]), String> {
+    let (version, rest) = message.split_first().ok_or("empty Raft message")?;
     if *version != VERSION {
-        return Err(format!("a message of version {version}; this node speaks {VERSION}"));
+        return Err(format!(
+            "unsupported Raft message version {version}; this node supports version {VERSION}"
+        ));
     }
-    let (to, rest) = rest.split_first_chunk().ok_or("a message cut short")?;
-    Ok((Member(u64::from_be_bytes(*to)), rest))
+    let (to, rest) = rest.split_first_chunk().ok_or("truncated Raft message")?;
+    Ok((RaftMember(u64::from_be_bytes(*to)), rest))
 }
 
-/// What it asks.
-pub(super) fn question(rest: &[u8]) -> Result<Question, String> {
-    postcard::from_bytes(rest).map_err(|error| format!("no message: {error}"))
+/// Decodes the body of a message.
+pub(super) fn decode_request(rest: &[u8]) -> Result<RaftRpc, String> {
+    postcard::from_bytes(rest).map_err(|error| format!("malformed Raft message: {error}"))
 }
 
-fn seal(to: Member, question: &Question) -> Bytes {
+fn encode_request(to: RaftMember, request: &RaftRpc) -> Bytes {
     let mut message = BytesMut::new();
     message.put_u8(VERSION);
     message.put_u64(to.0);
-    message.put_slice(&postcard::to_stdvec(question).expect("plain data"));
+    message.put_slice(&postcard::to_stdvec(request).expect("serialization cannot fail"));
     message.freeze()
 }
 
-/// The way to the other members of the group.
-pub(super) struct Ways {
+/// Creates RPC clients for the other members of the group.
+pub(super) struct VoterClientFactory {
     pub(super) membership: Weak<Membership>,
     /// No vote is requested for a log that ends before this; see [`super::rejoin`].
-    pub(super) log_floor: Option<LogId>,
+    pub(super) min_log_id: Option<LogId>,
 }
 
-impl RaftNetworkFactory<Group> for Ways {
-    type Network = Way;
+impl RaftNetworkFactory<Group> for VoterClientFactory {
+    type Network = VoterClient;
 
-    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Way {
-        Way { membership: self.membership.clone(), log_floor: self.log_floor, to: Member(target) }
+    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> VoterClient {
+        VoterClient {
+            membership: self.membership.clone(),
+            min_log_id: self.min_log_id,
+            to: RaftMember(target),
+        }
     }
 }
 
-/// The way to one of them.
-pub(super) struct Way {
+/// An RPC client for one group member.
+pub(super) struct VoterClient {
     membership: Weak<Membership>,
-    log_floor: Option<LogId>,
-    to: Member,
+    min_log_id: Option<LogId>,
+    to: RaftMember,
 }
 
-/// Why there is no answer.
+/// The reason that an RPC failed.
 #[derive(Debug, thiserror::Error)]
-enum NoAnswer {
-    /// Nobody is there: try again after a pause.
+enum RaftRpcError {
+    /// The peer is unreachable. openraft retries after a backoff.
     #[error("{0}")]
-    Away(String),
-    /// Somebody is there and has no time.
+    Unreachable(String),
+    /// The peer is reachable but overloaded or slow.
     #[error("{0}")]
     Busy(String),
 }
 
-impl Way {
-    async fn ask<T: DeserializeOwned>(
+impl VoterClient {
+    async fn call<T: DeserializeOwned>(
         &self,
-        question: Question,
+        request: RaftRpc,
         limit: Duration,
-    ) -> Result<T, NoAnswer> {
-        let away = |why: String| Err(NoAnswer::Away(why));
+    ) -> Result<T, RaftRpcError> {
+        let unreachable = |reason: String| Err(RaftRpcError::Unreachable(reason));
         let Some(membership) = self.membership.upgrade() else {
-            return away("the node has ended".into());
+            return unreachable("the node has stopped".into());
         };
         let peer = self.to.node();
-        let message = seal(self.to, &question);
+        let message = encode_request(self.to, &request);
         let envelope = membership.cluster.envelope(membership.clock.now() + limit, 0);
         let call = membership.cluster.transport.call(
             peer,
-            Lane::Control,
+            Channel::Control,
             envelope,
             Request::Raft(Message { message }),
         );
         match tokio::time::timeout(limit, call).await {
-            Ok(Ok((epoch, Reply::Raft(answer)))) => {
-                membership.cluster.heard_epoch(peer, epoch);
-                postcard::from_bytes(&answer.message)
-                    .or_else(|error| away(format!("no answer: {error}")))
+            Ok(Ok((epoch, Reply::Raft(response)))) => {
+                membership.cluster.on_peer_epoch(peer, epoch);
+                postcard::from_bytes(&response.message)
+                    .or_else(|error| unreachable(format!("malformed Raft response: {error}")))
             }
-            Ok(Ok((_, Reply::Failed(failure)))) => away(failure.detail),
-            Ok(Ok((_, _))) => away("another answer than to what was asked".into()),
-            Ok(Err(error @ CallError::Overloaded)) => Err(NoAnswer::Busy(error.to_string())),
-            Ok(Err(error)) => away(error.to_string()),
-            Err(_) => Err(NoAnswer::Busy(format!("{peer} does not answer in time"))),
+            Ok(Ok((_, Reply::Failed(failure)))) => unreachable(failure.detail),
+            Ok(Ok((_, _))) => unreachable("unexpected reply to a Raft request".into()),
+            Ok(Err(error @ CallError::Overloaded)) => Err(RaftRpcError::Busy(error.to_string())),
+            Ok(Err(error)) => unreachable(error.to_string()),
+            Err(_) => Err(RaftRpcError::Busy(format!("{peer} did not respond in time"))),
         }
     }
 }
 
 type Rpc<T> = Result<T, RPCError<u64, EmptyNode, RaftError<u64>>>;
 
-impl From<NoAnswer> for RPCError<u64, EmptyNode, RaftError<u64>> {
-    fn from(error: NoAnswer) -> Self {
+impl From<RaftRpcError> for RPCError<u64, EmptyNode, RaftError<u64>> {
+    fn from(error: RaftRpcError) -> Self {
         match &error {
-            NoAnswer::Away(_) => RPCError::Unreachable(Unreachable::new(&error)),
-            NoAnswer::Busy(_) => RPCError::Network(NetworkError::new(&error)),
+            RaftRpcError::Unreachable(_) => RPCError::Unreachable(Unreachable::new(&error)),
+            RaftRpcError::Busy(_) => RPCError::Network(NetworkError::new(&error)),
         }
     }
 }
 
-impl RaftNetwork<Group> for Way {
+impl RaftNetwork<Group> for VoterClient {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Group>,
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<u64>> {
         let term = rpc.vote.leader_id.term;
-        let answer = self.ask(Question::Append(rpc), option.hard_ttl()).await?;
-        if let AppendEntriesResponse::HigherVote(vote) = &answer {
-            check_term(vote, term).map_err(NoAnswer::Away)?;
+        let response = self.call(RaftRpc::Append(rpc), option.hard_ttl()).await?;
+        if let AppendEntriesResponse::HigherVote(vote) = &response {
+            check_term(vote, term).map_err(RaftRpcError::Unreachable)?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Rpc<VoteResponse<u64>> {
-        if rpc.last_log_id < self.log_floor {
-            return Err(NoAnswer::Away("this node's log may lack committed entries".into()).into());
+        if rpc.last_log_id < self.min_log_id {
+            return Err(RaftRpcError::Unreachable(
+                "this node's log may lack committed entries".into(),
+            )
+            .into());
         }
         let term = rpc.vote.leader_id.term;
-        let answer: VoteResponse<u64> = self.ask(Question::Vote(rpc), option.hard_ttl()).await?;
-        check_term(&answer.vote, term).map_err(NoAnswer::Away)?;
-        Ok(answer)
+        let response: VoteResponse<u64> = self.call(RaftRpc::Vote(rpc), option.hard_ttl()).await?;
+        check_term(&response.vote, term).map_err(RaftRpcError::Unreachable)?;
+        Ok(response)
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote,
+        vote: RaftVote,
         snapshot: Snapshot<Group>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<Group, Fatal<u64>>> {
-        let question = Question::Snapshot(vote, snapshot.meta, *snapshot.snapshot);
+        let request = RaftRpc::Snapshot(vote, snapshot.meta, *snapshot.snapshot);
         tokio::select! { biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            answer = self.ask::<Vote>(question, option.hard_ttl()) => match answer {
-                Ok(theirs) if check_term(&theirs, vote.leader_id.term).is_ok() => {
-                    Ok(SnapshotResponse::new(theirs))
+            response = self.call::<RaftVote>(request, option.hard_ttl()) => match response {
+                Ok(peer_vote) if check_term(&peer_vote, vote.leader_id.term).is_ok() => {
+                    Ok(SnapshotResponse::new(peer_vote))
                 }
-                Ok(theirs) => {
-                    let error = NoAnswer::Away(format!("term {} cannot be", theirs.leader_id.term));
+                Ok(peer_vote) => {
+                    let error = RaftRpcError::Unreachable(format!("invalid Raft term {}: too far ahead", peer_vote.leader_id.term));
                     Err(StreamingError::Unreachable(Unreachable::new(&error)))
                 }
                 Err(error) => Err(StreamingError::Unreachable(Unreachable::new(&error))),

@@ -1,71 +1,76 @@
-//! The way out when most voters are lost for good: `atoll cluster recover --from HIGHEST`.
+//! Offline recovery from the permanent loss of the Raft quorum:
+//! `atoll cluster recover --from HIGHEST`.
 //!
-//! The operator stops all nodes that are left, looks for the one with the highest epoch, and lets its log go on from there
-//! with this node as its only voter. That is a decision, not a repair: a change that only the lost voters had agreed on is
-//! gone. And former voters that come back with their disks, and are a majority of the old group among themselves, go on as
-//! that group, beside the new one: they must be emptied first. Both belong into the confirmation that the command asks for.
-//! The change is a line of the log ([`Command::Recovered`]), so that `ring history` shows it for ever.
+//! The operator stops all surviving nodes, picks the one with the highest epoch, and restarts the
+//! log from its view with that node as the only voter. This has two risks, which the command's
+//! confirmation prompt must state. First, a change committed only by the lost voters is discarded.
+//! Second, if former voters return with their disks and form a majority of the old group, they
+//! continue as that group alongside the new one, so they must be wiped first. The recovery is
+//! recorded as a log entry ([`MembershipCommand::Recovered`]) and remains visible in
+//! `ring history`.
 //!
-//! The node's log is put above all that it ever knew: a higher term, and the entry after its last one. What it had voted
-//! for and what it had not yet applied is dropped.
+//! The new log starts with a higher term than any that the node has seen, at the index after its
+//! last entry. Its vote and its unapplied entries are discarded.
 
 use std::sync::Arc;
 
-use atoll_ring::{ClusterId, Command, Entry, Epoch, NodeId, View};
-use atoll_wire::Ack;
+use atoll_ring::{ClusterId, Epoch, MembershipCommand, MembershipEntry, NodeId, View};
+use atoll_wire::AckLevel;
 use bytes::Bytes;
 use openraft::{CommittedLeaderId, EmptyNode, Membership};
 
 use super::{
-    LogId, Member, StoredMembership, identity,
-    storage::{Applied, begin_alone, highest},
+    LogId, RaftMember, StoredMembership, identity,
+    storage::{AppliedState, highest, single_voter_writes},
 };
-use crate::storage::{Space, StoreError, Write, commit::Disk, meta, rows};
+use crate::storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows};
 
-/// Why a log cannot go on from here. Nothing is changed.
+/// The reason that recovery failed. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CannotRecover {
-    /// Another cluster's data.
-    #[error("this is data of cluster {found}, and not of {wanted}")]
+pub enum RecoverError {
+    /// The data belongs to another cluster.
+    #[error("the data directory belongs to cluster {found}, not {wanted}")]
     OtherCluster {
-        /// What lies here.
+        /// The cluster that the data belongs to.
         found: ClusterId,
-        /// What was meant.
+        /// The expected cluster.
         wanted: ClusterId,
     },
     /// There is no view.
-    #[error("no view is stored here: the node has never run")]
+    #[error("the data directory contains no view: the node has never run")]
     NoView,
     /// The node is not in its own view.
-    #[error("{0} is no member of the ring any more")]
-    NoMember(NodeId),
+    #[error("{0} is no longer a member of the ring")]
+    NotMember(NodeId),
     /// The storage failed.
     #[error(transparent)]
     Storage(#[from] StoreError),
 }
 
-/// A log that goes on from one view, with one voter.
-pub(crate) struct Alone {
+/// A log that restarts from one view with a single voter.
+pub(crate) struct SingleVoterLog {
     pub(crate) view: View,
-    /// What led from the view before to that one.
-    pub(crate) passed: Vec<Entry>,
-    /// The rows of the log and of the vote.
-    pub(crate) writes: Vec<Write>,
+    /// The entries that lead from the previous view to `view`.
+    pub(crate) history: Vec<MembershipEntry>,
+    /// The writes that store the log and the vote.
+    pub(crate) writes: Vec<RowWrite>,
 }
 
-/// What lets the log go on from this view, with this node as its only voter.
-pub(crate) fn alone(
-    disk: &Disk,
+/// Builds a log that restarts from `view` with this node as its only voter.
+pub(crate) fn single_voter_log(
+    disk: &CommitQueue,
     view: &View,
     me: NodeId,
     at_ms: u64,
-) -> Result<Alone, CannotRecover> {
-    let member = Member::in_view(view, me).ok_or(CannotRecover::NoMember(me))?;
-    let (mut passed, mut next) = (Vec::new(), view.clone());
-    for command in [Command::Recovered { by: me }, Command::Voters { voters: vec![me] }] {
-        let entry = Entry { epoch: Epoch(next.epoch().0 + 1), at_ms, command };
-        next = next.apply(&entry).map_err(|_| CannotRecover::NoMember(me))?;
-        passed.push(entry);
+) -> Result<SingleVoterLog, RecoverError> {
+    let member = RaftMember::in_view(view, me).ok_or(RecoverError::NotMember(me))?;
+    let (mut history, mut next) = (Vec::new(), view.clone());
+    for command in
+        [MembershipCommand::Recovered { by: me }, MembershipCommand::Voters { voters: vec![me] }]
+    {
+        let entry = MembershipEntry { epoch: Epoch(next.epoch().0 + 1), at_ms, command };
+        next = next.apply(&entry).map_err(|_| RecoverError::NotMember(me))?;
+        history.push(entry);
     }
     let (term, index) = highest(disk)?;
     let last = LogId::new(CommittedLeaderId::new(term + 1, member.0), index + 1);
@@ -73,40 +78,43 @@ pub(crate) fn alone(
         vec![[member.0].into()],
         [(member.0, EmptyNode {})].into_iter().collect::<std::collections::BTreeMap<_, _>>(),
     );
-    let applied = Applied {
+    let applied = AppliedState {
         last: Some(last),
         voters: StoredMembership::new(Some(last), voters),
         view: Some(Arc::new(next.clone())),
     };
-    let mut writes = begin_alone(disk, member, &applied)?;
+    let mut writes = single_voter_writes(disk, member, &applied)?;
     writes.push(identity::write(member.number()));
-    Ok(Alone { view: next, passed, writes })
+    Ok(SingleVoterLog { view: next, history, writes })
 }
 
-/// Lets the log go on from this node's view, with this node as its only voter. The node does not run; its next start leads
-/// at once. Returns the epoch that says so.
+/// Restarts the log from this node's stored view, with this node as its only voter. The node must
+/// be stopped; it becomes leader at its next start. Returns the epoch of the resulting view.
 ///
 /// # Errors
-/// See [`CannotRecover`].
+/// See [`RecoverError`].
 pub async fn recover(
-    disk: &Disk,
+    disk: &CommitQueue,
     cluster: ClusterId,
     me: NodeId,
     at_ms: u64,
-) -> Result<Epoch, CannotRecover> {
+) -> Result<Epoch, RecoverError> {
     let row = Bytes::from_static(rows::VIEW);
-    let sealed = disk.get(Space::Meta, &row)?.ok_or(CannotRecover::NoView)?;
+    let sealed = disk.get(Keyspace::Meta, &row)?.ok_or(RecoverError::NoView)?;
     let view: View = postcard::from_bytes(&meta::open(&row, &sealed)?)
-        .map_err(|error| StoreError(format!("the stored view is damaged: {error}")))?;
+        .map_err(|error| StoreError(format!("the stored view is corrupt: {error}")))?;
     if view.cluster() != cluster {
-        return Err(CannotRecover::OtherCluster { found: view.cluster(), wanted: cluster });
+        return Err(RecoverError::OtherCluster { found: view.cluster(), wanted: cluster });
     }
-    let Alone { view, passed, mut writes } = alone(disk, &view, me, at_ms)?;
-    writes.push(meta::write(row, &postcard::to_stdvec(&view).expect("a view is plain data")));
-    for entry in &passed {
-        let bytes = postcard::to_stdvec(entry).expect("an entry is plain data");
-        writes.push(meta::write(rows::passed(entry.epoch), &bytes));
+    let SingleVoterLog { view, history, mut writes } = single_voter_log(disk, &view, me, at_ms)?;
+    writes.push(meta::write(
+        row,
+        &postcard::to_stdvec(&view).expect("serializing a view cannot fail"),
+    ));
+    for entry in &history {
+        let bytes = postcard::to_stdvec(entry).expect("serializing an entry cannot fail");
+        writes.push(meta::write(rows::history_entry(entry.epoch), &bytes));
     }
-    disk.write(writes, Ack::Durable).done().await?;
+    disk.write(writes, AckLevel::Durable).done().await?;
     Ok(view.epoch())
 }

@@ -1,8 +1,9 @@
 //! Recovery of a voter after a start: its disk may have lost votes and acknowledged entries.
 //!
 //! Before it takes part, the voter asks the other voters for their vote and last log ID. It adopts
-//! the highest vote, so it cannot vote twice in a term or follow a deposed leader. It neither grants
-//! nor requests a vote for a log that ends before the highest log ID, so no committed entry is lost.
+//! the highest vote, so it cannot vote twice in a term or follow a deposed leader. It neither
+//! grants nor requests a vote for a log that ends before the highest log ID, so no committed entry
+//! is lost.
 //!
 //! It waits for all other voters, which include any leader or candidate that still counts a lost
 //! acknowledgement. With `unverified_start = "serve"` the reachable ones are enough if they form a
@@ -13,40 +14,42 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    LogId, Vote,
-    regroup::{Question, ask},
+    LogId, RaftVote,
+    regroup::{RegroupRequest, call_voter},
 };
 use crate::membership::Membership;
 
-/// How far a voter's stored state has advanced.
+/// The position of a voter's stored Raft state.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Position {
+pub(super) struct LogPosition {
     /// The epoch of its view.
     pub(super) epoch: u64,
-    pub(super) vote: Option<Vote>,
+    pub(super) vote: Option<RaftVote>,
     pub(super) last_log_id: Option<LogId>,
 }
 
 /// Returns the highest vote and the highest log ID of the other voters.
 ///
 /// # Errors
-/// Too few voters have answered; the message names the missing ones.
-pub(super) async fn highest_position(membership: &Membership) -> Result<Position, String> {
+/// Fails if too few voters responded. The message names the missing ones.
+pub(super) async fn highest_position(membership: &Membership) -> Result<LogPosition, String> {
     let (cluster, view) = (&membership.cluster, membership.cluster.view());
     let is_other = |voter: &NodeId| {
         *voter != cluster.id && view.member(*voter).is_some_and(|it| it.state != MemberState::Dead)
     };
     let others: Vec<NodeId> = view.voters().iter().copied().filter(is_other).collect();
     let position_of = |voter: NodeId| async move {
-        // the reply to the announcement may show that this node needs a new voter number
+        // The reply to the start announcement may show that this node needs a new voter ID.
         match cluster.starts.is_acknowledged_by(voter) && !cluster.failure_detector.is_down(voter) {
-            true => ask::<Position>(cluster, voter, Question::Position).await.map_err(|_| voter),
+            true => call_voter::<LogPosition>(cluster, voter, RegroupRequest::LogPosition)
+                .await
+                .map_err(|_| voter),
             false => Err(voter),
         }
     };
-    let (mut highest, mut missing) = (Position::default(), Vec::new());
-    for answer in join_all(others.iter().copied().map(position_of)).await {
-        match answer {
+    let (mut highest, mut missing) = (LogPosition::default(), Vec::new());
+    for response in join_all(others.iter().copied().map(position_of)).await {
+        match response {
             Ok(position) => {
                 highest.epoch = highest.epoch.max(position.epoch);
                 highest.vote =
@@ -61,10 +64,13 @@ pub(super) async fn highest_position(membership: &Membership) -> Result<Position
         && others.len() - missing.len() >= view.voters().len() / 2;
     if !missing.is_empty() && !may_skip {
         let missing: Vec<String> = missing.iter().map(NodeId::to_string).collect();
-        return Err(format!("waits for {} to verify its membership log", missing.join(", ")));
+        return Err(format!(
+            "waiting for {} to verify this node's membership log",
+            missing.join(", ")
+        ));
     }
     match highest.epoch <= view.epoch().0 {
         true => Ok(highest),
-        false => Err("its view is outdated, so the voters may have changed".into()),
+        false => Err("this node's view is outdated, so the voters may have changed".into()),
     }
 }

@@ -1,5 +1,5 @@
-//! openraft's runtime: tokio's, with each task in the scope of the whole node ([`crate::threads`]). Its tasks write to the store and
-//! adopt views.
+//! The async runtime for openraft: tokio, with every task in the node-wide scope
+//! ([`crate::threads`]) because these tasks write to the store and install views.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ impl AsyncRuntime for ScopedRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Tokio::spawn(Scope::Node.around(work))
+        Tokio::spawn(Scope::Node.wrap(work))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

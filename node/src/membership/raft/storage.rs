@@ -1,21 +1,22 @@
-//! What a voter keeps of the membership log: its vote, its entries, and the view that they have led to.
+//! A voter's persistent Raft state: its vote, its log entries and the resulting view.
 //!
-//! Everything lies in the node's own store, in rows of the node's own affairs:
+//! All of it is stored in the metadata keyspace of the node's store:
 //!
 //! ```text
-//!   meta   raft/id            u64       whose rows these are: node and incarnation
-//!          raft/vote          postcard  the vote it gave
-//!          raft/log/<index>   postcard  one entry; the index big endian, so that they lie in order
-//!          raft/purged        postcard  the last entry that was dropped, because the view has it
-//!          raft/applied       postcard  the last entry applied, the voters, and the view
+//!   meta   raft/id            u64       the node and voter ID that own these rows
+//!          raft/vote          postcard  the vote
+//!          raft/log/<index>   postcard  one entry; the index is big-endian so that rows sort
+//!          raft/purged        postcard  the last entry removed by compaction
+//!          raft/applied       postcard  the last applied entry, the voters and the view
 //! ```
 //!
-//! A vote and an entry are on stable storage before anybody hears of them. The view that an entry makes, the entry itself
-//! for `ring history`, and `raft/applied` are one commit of the store. So `raft/applied` is a snapshot at any time, and none
-//! is ever written apart.
+//! Votes and entries are on stable storage before they are acknowledged. The view that an entry
+//! produces, the copy of the entry for `ring history`, and `raft/applied` are written in one
+//! commit. `raft/applied` is therefore always a valid snapshot, and no separate snapshot is
+//! written.
 //!
-//! The rows belong to one incarnation of the node. A node that lost memory has another one, and drops what it finds: it may
-//! have promised something that is gone.
+//! The rows belong to one voter ID. A node that lost data has a new ID and deletes the old rows,
+//! since they may be missing a vote or an acknowledged entry.
 
 use std::{
     collections::BTreeMap,
@@ -24,8 +25,8 @@ use std::{
     sync::{Arc, OnceLock, Weak},
 };
 
-use atoll_ring::{Entry as Passed, Epoch, Rejected, View};
-use atoll_wire::Ack;
+use atoll_ring::{Epoch, MembershipEntry as RingEntry, Rejected, View};
+use atoll_wire::AckLevel;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use openraft::{
     EmptyNode, EntryPayload, ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader,
@@ -35,10 +36,13 @@ use openraft::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Group, Line, LogId, Member, RaftEntry, StoredMembership, Vote, rejoin::Position};
+use super::{
+    Group, LogId, LogPayload, RaftEntry, RaftMember, RaftVote, StoredMembership,
+    rejoin::LogPosition,
+};
 use crate::{
     membership::Membership,
-    storage::{Space, StoreError, Write, commit::Disk, meta},
+    storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta},
 };
 
 const RAFT: &[u8] = b"raft/";
@@ -48,30 +52,30 @@ const LOG: &[u8] = b"raft/log/";
 const PURGED: &[u8] = b"raft/purged";
 const APPLIED: &[u8] = b"raft/applied";
 
-/// What lies on the disk, in memory too: the log is short, since it is cut whenever the view has outrun it.
-pub(super) struct Kept {
-    disk: Arc<Disk>,
-    state: Mutex<State>,
+/// The persistent log and vote, fully cached in memory. Compaction keeps the log short.
+pub(super) struct DurableLog {
+    disk: Arc<CommitQueue>,
+    state: Mutex<CachedLog>,
 }
 
 #[derive(Default)]
-struct State {
-    vote: Option<Vote>,
+struct CachedLog {
+    vote: Option<RaftVote>,
     purged: Option<LogId>,
     entries: BTreeMap<u64, RaftEntry>,
 }
 
-/// How far the log is applied, and what has come of it.
+/// The last applied entry and the resulting state.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Applied {
+pub(super) struct AppliedState {
     pub(super) last: Option<LogId>,
     pub(super) voters: StoredMembership,
-    /// None before the log's first line.
+    /// `None` until the initial view has been applied.
     #[serde(with = "packed")]
     pub(super) view: Option<Arc<View>>,
 }
 
-/// A view in few bytes; none are no view.
+/// Serializes an optional view in its compact encoding. Empty bytes represent `None`.
 mod packed {
     use std::sync::Arc;
 
@@ -103,22 +107,22 @@ mod packed {
     }
 }
 
-impl Kept {
-    /// What this member has kept; nothing, if the rows are those of another incarnation.
+impl DurableLog {
+    /// Loads this member's state. Rows that belong to another voter ID are deleted.
     pub(super) async fn open(
-        disk: Arc<Disk>,
-        me: Member,
-    ) -> Result<(Arc<Self>, Applied), StoreError> {
-        disk.settled().done().await?; // a scan does not see what is queued
-        let rows = disk.scan(Space::Meta, RAFT, None, usize::MAX)?;
+        disk: Arc<CommitQueue>,
+        me: RaftMember,
+    ) -> Result<(Arc<Self>, AppliedState), StoreError> {
+        disk.synced().done().await?; // A scan does not see queued writes.
+        let rows = disk.scan(Keyspace::Meta, RAFT, None, usize::MAX)?;
         let id = Bytes::from_static(ID);
-        let whose = match rows.iter().find(|(row, _)| row == ID) {
+        let stored_member = match rows.iter().find(|(row, _)| row == ID) {
             Some((row, sealed)) => Some(meta::open_number(row, sealed)?),
             None => None,
         };
-        let mut state = State::default();
-        let mut applied = Applied::default();
-        if whose == Some(me.0) {
+        let mut state = CachedLog::default();
+        let mut applied = AppliedState::default();
+        if stored_member == Some(me.0) {
             for (row, sealed) in rows {
                 let value = meta::open(&row, &sealed)?;
                 match &row[..] {
@@ -133,63 +137,63 @@ impl Kept {
                 }
             }
         } else {
-            let gone = rows.into_iter().map(|(row, _)| removed(row));
-            let mut writes: Vec<Write> = gone.collect();
+            let deleted = rows.into_iter().map(|(row, _)| delete_row(row));
+            let mut writes: Vec<RowWrite> = deleted.collect();
             writes.push(meta::write_number(id, me.0));
-            disk.write(writes, Ack::Durable).done().await?;
+            disk.write(writes, AckLevel::Durable).done().await?;
         }
-        Ok((Arc::new(Kept { disk, state: Mutex::new(state) }), applied))
+        Ok((Arc::new(DurableLog { disk, state: Mutex::new(state) }), applied))
     }
 
     /// Adopts the highest vote of the other voters if it is above the stored one. A former leader
     /// must be elected again, because its log may have lost entries that it had sent.
-    pub(super) async fn rejoin(&self, me: Member, highest: Vote) -> Result<(), StoreError> {
+    pub(super) async fn rejoin(&self, me: RaftMember, highest: RaftVote) -> Result<(), StoreError> {
         let own = self.state.lock().vote.unwrap_or_default();
         let leader = own.leader_id.max(highest.leader_id);
         if leader == own.leader_id && leader.node_id != me.0 {
             return Ok(());
         }
-        let vote = Vote::new(leader.term, leader.node_id);
-        self.write(vec![kept(VOTE, &vote)]).await?;
+        let vote = RaftVote::new(leader.term, leader.node_id);
+        self.write(vec![encode_row(VOTE, &vote)]).await?;
         self.state.lock().vote = Some(vote);
         Ok(())
     }
 
-    /// It has never voted, and knows no entry.
+    /// Returns true if the log has no vote and no entries.
     pub(super) fn is_blank(&self) -> bool {
         let state = self.state.lock();
         state.vote.is_none() && state.purged.is_none() && state.entries.is_empty()
     }
 
-    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        self.disk.write(writes, Ack::Durable).done().await
+    async fn write(&self, writes: Vec<RowWrite>) -> Result<(), StoreError> {
+        self.disk.write(writes, AckLevel::Durable).done().await
     }
 }
 
-/// The rows of a log that goes on from this state with this member as its only voter: what `cluster recover` writes.
-pub(super) fn begin_alone(
-    disk: &Disk,
-    me: Member,
-    applied: &Applied,
-) -> Result<Vec<Write>, StoreError> {
-    let old = disk.scan(Space::Meta, RAFT, None, usize::MAX)?;
-    let mut writes: Vec<Write> = old.into_iter().map(|(row, _)| removed(row)).collect();
+/// Returns the writes that restart the log from `applied` with this member as its only voter.
+pub(super) fn single_voter_writes(
+    disk: &CommitQueue,
+    me: RaftMember,
+    applied: &AppliedState,
+) -> Result<Vec<RowWrite>, StoreError> {
+    let old = disk.scan(Keyspace::Meta, RAFT, None, usize::MAX)?;
+    let mut writes: Vec<RowWrite> = old.into_iter().map(|(row, _)| delete_row(row)).collect();
     writes.push(meta::write_number(Bytes::from_static(ID), me.0));
-    let last = applied.last.expect("whoever goes on knows from where");
-    writes.push(kept(VOTE, &Vote::new(last.leader_id.term, me.0)));
-    writes.push(kept(PURGED, &last));
-    writes.push(kept(APPLIED, applied));
+    let last = applied.last.expect("a recovered log has a last entry");
+    writes.push(encode_row(VOTE, &RaftVote::new(last.leader_id.term, me.0)));
+    writes.push(encode_row(PURGED, &last));
+    writes.push(encode_row(APPLIED, applied));
     Ok(writes)
 }
 
 /// Reads the stored vote and last log ID; the default if the rows belong to another member.
-pub(super) fn position(disk: &Disk, me: Member) -> Result<Position, StoreError> {
-    let mut position = Position::default();
-    for (row, sealed) in disk.scan(Space::Meta, RAFT, None, usize::MAX)? {
+pub(super) fn position(disk: &CommitQueue, me: RaftMember) -> Result<LogPosition, StoreError> {
+    let mut position = LogPosition::default();
+    for (row, sealed) in disk.scan(Keyspace::Meta, RAFT, None, usize::MAX)? {
         let value = meta::open(&row, &sealed)?;
         let mut last = None;
         match &row[..] {
-            ID if meta::open_number(&row, &sealed)? != me.0 => return Ok(Position::default()),
+            ID if meta::open_number(&row, &sealed)? != me.0 => return Ok(LogPosition::default()),
             ID | APPLIED => {}
             VOTE => position.vote = Some(read(&row, &value)?),
             PURGED => last = Some(read(&row, &value)?),
@@ -200,19 +204,19 @@ pub(super) fn position(disk: &Disk, me: Member) -> Result<Position, StoreError> 
     Ok(position)
 }
 
-/// The highest term and index that a node's rows speak of, whoever they belong to.
-pub(super) fn highest(disk: &Disk) -> Result<(u64, u64), StoreError> {
+/// Returns the highest term and index in the stored rows, regardless of their voter ID.
+pub(super) fn highest(disk: &CommitQueue) -> Result<(u64, u64), StoreError> {
     let (mut term, mut index) = (0, 0);
-    for (row, sealed) in disk.scan(Space::Meta, RAFT, None, usize::MAX)? {
+    for (row, sealed) in disk.scan(Keyspace::Meta, RAFT, None, usize::MAX)? {
         let value = meta::open(&row, &sealed)?;
         let at = match &row[..] {
             ID => None,
             VOTE => {
-                term = term.max(read::<Vote>(&row, &value)?.leader_id().term);
+                term = term.max(read::<RaftVote>(&row, &value)?.leader_id().term);
                 None
             }
             PURGED => Some(read::<LogId>(&row, &value)?),
-            APPLIED => read::<Applied>(&row, &value)?.last,
+            APPLIED => read::<AppliedState>(&row, &value)?.last,
             _ => Some(read::<RaftEntry>(&row, &value)?.log_id),
         };
         if let Some(at) = at {
@@ -223,8 +227,8 @@ pub(super) fn highest(disk: &Disk) -> Result<(u64, u64), StoreError> {
     Ok((term, index))
 }
 
-fn kept<T: Serialize>(row: &'static [u8], value: &T) -> Write {
-    let bytes = postcard::to_stdvec(value).expect("plain data");
+fn encode_row<T: Serialize>(row: &'static [u8], value: &T) -> RowWrite {
+    let bytes = postcard::to_stdvec(value).expect("serialization cannot fail");
     meta::write(Bytes::from_static(row), &bytes)
 }
 
@@ -234,30 +238,30 @@ fn row_of(index: u64) -> Bytes {
     row.freeze()
 }
 
-fn removed(row: Bytes) -> Write {
-    Write { space: Space::Meta, row, value: None }
+fn delete_row(row: Bytes) -> RowWrite {
+    RowWrite { space: Keyspace::Meta, row, value: None }
 }
 
 fn read<T: DeserializeOwned>(row: &[u8], value: &[u8]) -> Result<T, StoreError> {
-    postcard::from_bytes(value).map_err(|error| {
-        StoreError(format!("the row {} cannot be read: {error}", row.escape_ascii()))
-    })
+    postcard::from_bytes(value)
+        .map_err(|error| StoreError(format!("cannot decode row {}: {error}", row.escape_ascii())))
 }
 
 fn failed(subject: ErrorSubject<u64>, verb: ErrorVerb, error: &StoreError) -> StorageError<u64> {
     StorageIOError::new(subject, verb, openraft::AnyError::new(error)).into()
 }
 
-/// The log and the vote, as openraft sees them.
+/// The openraft log storage.
 #[derive(Clone)]
-pub(super) struct LogStore(pub(super) Arc<Kept>);
+pub(super) struct LogStore(pub(super) Arc<DurableLog>);
 
 impl RaftLogReader<Group> for LogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
     ) -> Result<Vec<RaftEntry>, StorageError<u64>> {
-        // `BTreeMap::range` panics where the end lies before the start, which openraft asks for after the log was exchanged
+        // `BTreeMap::range` panics if the end precedes the start, which openraft requests after the
+        // log was replaced.
         let state = self.0.state.lock();
         let wanted = state.entries.iter().filter(|(index, _)| range.contains(*index));
         Ok(wanted.map(|(_, entry)| entry.clone()).collect())
@@ -277,14 +281,14 @@ impl RaftLogStorage<Group> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError<u64>> {
-        let written = self.0.write(vec![kept(VOTE, vote)]).await;
+    async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), StorageError<u64>> {
+        let written = self.0.write(vec![encode_row(VOTE, vote)]).await;
         written.map_err(|error| failed(ErrorSubject::Vote, ErrorVerb::Write, &error))?;
         self.0.state.lock().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError<u64>> {
+    async fn read_vote(&mut self) -> Result<Option<RaftVote>, StorageError<u64>> {
         Ok(self.0.state.lock().vote)
     }
 
@@ -302,7 +306,7 @@ impl RaftLogStorage<Group> for LogStore {
             let mut state = self.0.state.lock();
             for entry in entries {
                 let index = entry.log_id.index;
-                let bytes = postcard::to_stdvec(&entry).expect("plain data");
+                let bytes = postcard::to_stdvec(&entry).expect("serialization cannot fail");
                 writes.push(meta::write(row_of(index), &bytes));
                 state.entries.insert(index, entry);
             }
@@ -320,90 +324,100 @@ impl RaftLogStorage<Group> for LogStore {
     }
 
     async fn truncate(&mut self, from: LogId) -> Result<(), StorageError<u64>> {
-        let gone = self.0.state.lock().entries.split_off(&from.index);
-        let writes = gone.into_keys().map(|index| removed(row_of(index))).collect();
+        let deleted = self.0.state.lock().entries.split_off(&from.index);
+        let writes = deleted.into_keys().map(|index| delete_row(row_of(index))).collect();
         let written = self.0.write(writes).await;
         written.map_err(|error| failed(ErrorSubject::Logs, ErrorVerb::Delete, &error))
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError<u64>> {
-        let mut writes = vec![kept(PURGED, &upto)];
+        let mut writes = vec![encode_row(PURGED, &upto)];
         {
             let mut state = self.0.state.lock();
             let rest = state.entries.split_off(&(upto.index + 1));
-            let gone = std::mem::replace(&mut state.entries, rest);
+            let deleted = std::mem::replace(&mut state.entries, rest);
             state.purged = Some(upto);
-            writes.extend(gone.into_keys().map(|index| removed(row_of(index))));
+            writes.extend(deleted.into_keys().map(|index| delete_row(row_of(index))));
         }
         let written = self.0.write(writes).await;
         written.map_err(|error| failed(ErrorSubject::Logs, ErrorVerb::Delete, &error))
     }
 }
 
-/// The view as the log has made it. The node's published one may be ahead of it: views are also pulled from peers.
-pub(super) struct Machine {
-    disk: Arc<Disk>,
-    /// Whom to tell; nobody in tests of the storage alone.
+/// The Raft state machine, whose state is a view. The node's published view may be newer, because
+/// views are also pulled from peers.
+pub(super) struct ViewStateMachine {
+    disk: Arc<CommitQueue>,
+    /// Receives new views. Dangling in storage-only tests.
     membership: Weak<Membership>,
-    applied: Applied,
-    begun: Arc<OnceLock<()>>,
+    applied: AppliedState,
+    initialized: Arc<OnceLock<()>>,
 }
 
-impl Machine {
-    pub(super) fn new(disk: Arc<Disk>, membership: Weak<Membership>, applied: Applied) -> Self {
-        let machine = Machine { disk, membership, applied, begun: Arc::default() };
-        machine.note_begun();
+impl ViewStateMachine {
+    pub(super) fn new(
+        disk: Arc<CommitQueue>,
+        membership: Weak<Membership>,
+        applied: AppliedState,
+    ) -> Self {
+        let machine = ViewStateMachine { disk, membership, applied, initialized: Arc::default() };
+        machine.update_initialized();
         machine
     }
 
-    /// Set as soon as the log's first line is applied.
-    pub(super) fn begun(&self) -> Arc<OnceLock<()>> {
-        self.begun.clone()
+    /// Returns a flag that is set once the initial view has been applied.
+    pub(super) fn initialized(&self) -> Arc<OnceLock<()>> {
+        self.initialized.clone()
     }
 
-    fn note_begun(&self) {
+    fn update_initialized(&self) {
         if self.applied.view.is_some() {
-            self.begun.get_or_init(|| ());
+            self.initialized.get_or_init(|| ());
         }
     }
 
-    /// One line of the log. What is rejected changes nothing and uses up no epoch.
-    fn take(&mut self, line: Line, passed: &mut Vec<Passed>) -> Result<Epoch, Rejected> {
-        let (at_ms, command) = match (line, &self.applied.view) {
-            (Line::First(bytes), None) => {
+    /// Applies one entry. A rejected entry changes nothing and does not consume an epoch.
+    fn apply_payload(
+        &mut self,
+        payload: LogPayload,
+        history: &mut Vec<RingEntry>,
+    ) -> Result<Epoch, Rejected> {
+        let (at_ms, command) = match (payload, &self.applied.view) {
+            (LogPayload::InitialView(bytes), None) => {
                 self.applied.view = packed::unpack(&bytes).unwrap_or(None);
-                return self.applied.view.as_ref().map(|view| view.epoch()).ok_or(NOWHERE);
+                return self.applied.view.as_ref().map(|view| view.epoch()).ok_or(NOT_INITIALIZED);
             }
-            (Line::First(_), Some(view)) => return Ok(view.epoch()),
-            (Line::Change { at_ms, command }, _) => (at_ms, command),
+            (LogPayload::InitialView(_), Some(view)) => return Ok(view.epoch()),
+            (LogPayload::Change { at_ms, command }, _) => (at_ms, command),
         };
-        let view = self.applied.view.as_ref().ok_or(NOWHERE)?; // whoever leads writes the first line first
-        let entry = Passed { epoch: Epoch(view.epoch().0 + 1), at_ms, command };
+        // The leader always appends the initial view first.
+        let view = self.applied.view.as_ref().ok_or(NOT_INITIALIZED)?;
+        let entry = RingEntry { epoch: Epoch(view.epoch().0 + 1), at_ms, command };
         let next = view.apply(&entry)?;
         self.applied.view = Some(Arc::new(next));
-        passed.push(entry);
+        history.push(entry);
         Ok(self.applied.view.as_ref().map_or(Epoch(0), |view| view.epoch()))
     }
 
-    /// Makes last what was applied, and lets the node follow.
-    async fn settle(&self, passed: &[Passed]) -> Result<(), StorageError<u64>> {
-        let writes = vec![kept(APPLIED, &self.applied)];
-        let settled = match (self.membership.upgrade(), &self.applied.view) {
+    /// Persists the applied state and installs the view on the node.
+    async fn persist(&self, history: &[RingEntry]) -> Result<(), StorageError<u64>> {
+        let writes = vec![encode_row(APPLIED, &self.applied)];
+        let result = match (self.membership.upgrade(), &self.applied.view) {
             (Some(membership), Some(view)) => {
-                membership.adopt(View::clone(view), passed, writes).await
+                membership.adopt(View::clone(view), history, writes).await
             }
-            (None, _) | (_, None) => self.disk.write(writes, Ack::Durable).done().await,
+            (None, _) | (_, None) => self.disk.write(writes, AckLevel::Durable).done().await,
         };
-        self.note_begun();
-        settled.map_err(|error| failed(ErrorSubject::StateMachine, ErrorVerb::Write, &error))
+        self.update_initialized();
+        result.map_err(|error| failed(ErrorSubject::StateMachine, ErrorVerb::Write, &error))
     }
 }
 
-/// What a change is told before the log's first line. Whoever leads writes that one first.
-const NOWHERE: Rejected = Rejected::OtherEpoch { made_for: Epoch(0), now: Epoch(0) };
+/// The rejection for a change that precedes the initial view, which a correct leader never appends.
+const NOT_INITIALIZED: Rejected = Rejected::OtherEpoch { planned_for: Epoch(0), current: Epoch(0) };
 
-impl RaftStateMachine<Group> for Machine {
-    type SnapshotBuilder = Applied;
+impl RaftStateMachine<Group> for ViewStateMachine {
+    type SnapshotBuilder = AppliedState;
 
     async fn applied_state(
         &mut self,
@@ -411,29 +425,29 @@ impl RaftStateMachine<Group> for Machine {
         Ok((self.applied.last, self.applied.voters.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<super::Taken>, StorageError<u64>>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<super::ApplyResult>, StorageError<u64>>
     where
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (mut taken, mut passed) = (Vec::new(), Vec::new());
+        let (mut results, mut history) = (Vec::new(), Vec::new());
         for entry in entries {
             self.applied.last = Some(entry.log_id);
             let epoch = self.applied.view.as_ref().map_or(Epoch(0), |view| view.epoch());
-            taken.push(match entry.payload {
+            results.push(match entry.payload {
                 EntryPayload::Blank => Ok(epoch),
-                EntryPayload::Normal(line) => self.take(line, &mut passed),
+                EntryPayload::Normal(payload) => self.apply_payload(payload, &mut history),
                 EntryPayload::Membership(voters) => {
                     self.applied.voters = StoredMembership::new(Some(entry.log_id), voters);
                     Ok(epoch)
                 }
             });
         }
-        self.settle(&passed).await?;
-        Ok(taken)
+        self.persist(&history).await?;
+        Ok(results)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Applied {
+    async fn get_snapshot_builder(&mut self) -> AppliedState {
         self.applied.clone()
     }
 
@@ -451,8 +465,8 @@ impl RaftStateMachine<Group> for Machine {
             StorageIOError::read_snapshot(Some(meta.signature()), &error)
         })?;
         self.applied =
-            Applied { last: meta.last_log_id, voters: meta.last_membership.clone(), view };
-        self.settle(&[]).await
+            AppliedState { last: meta.last_log_id, voters: meta.last_membership.clone(), view };
+        self.persist(&[]).await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Group>>, StorageError<u64>> {
@@ -460,7 +474,7 @@ impl RaftStateMachine<Group> for Machine {
     }
 }
 
-impl Applied {
+impl AppliedState {
     fn snapshot(&self) -> Snapshot<Group> {
         let meta = SnapshotMeta {
             last_log_id: self.last,
@@ -471,8 +485,8 @@ impl Applied {
     }
 }
 
-/// What was applied is its own snapshot, and on the disk already.
-impl RaftSnapshotBuilder<Group> for Applied {
+/// The applied state is its own snapshot and is already on disk.
+impl RaftSnapshotBuilder<Group> for AppliedState {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Group>, StorageError<u64>> {
         Ok(self.snapshot())
     }
@@ -489,21 +503,23 @@ mod tests {
 
     struct InMemory;
 
-    type Writer = tokio::task::JoinHandle<()>;
+    type WriterHandle = tokio::task::JoinHandle<()>;
 
-    impl StoreBuilder<Group, LogStore, Machine, Writer> for InMemory {
-        async fn build(&self) -> Result<(Writer, LogStore, Machine), StorageError<u64>> {
+    impl StoreBuilder<Group, LogStore, ViewStateMachine, WriterHandle> for InMemory {
+        async fn build(
+            &self,
+        ) -> Result<(WriterHandle, LogStore, ViewStateMachine), StorageError<u64>> {
             let store = Arc::new(MemoryStore::new());
-            let (disk, writer) = Disk::on_task(store, Duration::ZERO, None).expect("empty");
+            let (disk, writer) = CommitQueue::on_task(store, Duration::ZERO, None).expect("empty");
             let disk = Arc::new(disk);
-            let (kept, applied) = Kept::open(disk.clone(), Member(1)).await.expect("empty");
-            Ok((writer, LogStore(kept), Machine::new(disk, Weak::new(), applied)))
+            let (durable_log, applied) =
+                DurableLog::open(disk.clone(), RaftMember(1)).await.expect("empty");
+            Ok((writer, LogStore(durable_log), ViewStateMachine::new(disk, Weak::new(), applied)))
         }
     }
 
-    /// openraft's own tests of a storage.
     #[test]
-    fn the_suite_of_openraft() {
-        Suite::test_all(InMemory).expect("no storage fails");
+    fn storage_passes_the_openraft_test_suite() {
+        Suite::test_all(InMemory).expect("the storage suite passes");
     }
 }

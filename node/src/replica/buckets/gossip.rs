@@ -1,9 +1,10 @@
-//! Gossip of bucket definitions: how all nodes come to know the same buckets.
+//! Gossip of bucket definitions, through which all nodes converge on the same registry.
 //!
-//! Whoever changes something tells everybody within reach, once ([`tell_all`]). Every ping and its answer carry the digest
-//! of what their sender knows; who sees another digest than its own fetches the other's registry and joins it
-//! ([`heard`]), in both directions. A node that is asked about a bucket it has never heard of asks all others before it
-//! refuses ([`learn`]), and one that starts asks them before it serves ([`pull_all`]).
+//! A node that makes a change pushes it once to all reachable nodes ([`push_all`]). Every ping and
+//! pong carries the digest of its sender's registry, and a node that sees a different digest
+//! fetches and merges the peer's registry ([`on_peer_digest`]). Before a node rejects a request for
+//! an unknown bucket, it queries all peers ([`look_up`]). A starting node does the same before it
+//! serves ([`pull_all`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +14,8 @@ use std::{
 
 use atoll_ring::NodeId;
 use atoll_wire::{
-    BucketChange, BucketId, Buckets, BucketsQuery, Change, Lane, Reply, Request, bucket::Registry,
+    BucketChange, BucketId, BucketsQuery, BucketsReply, Channel, RegistryChange, Reply, Request,
+    bucket::Registry,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -22,92 +24,105 @@ use tokio::{sync::Semaphore, time::Instant};
 
 use crate::{cluster::Cluster, replica::LocalReplica, threads::Scope};
 
-/// How long a peer may take to take over or to send a registry.
-pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// Timeout for a peer to merge or send a registry.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a request for an unknown bucket waits for the others, at most. Half of the time it has by default.
-const LEARN_LIMIT: Duration = Duration::from_millis(500);
+/// Maximum time that a request for an unknown bucket waits for the peers: half of the default
+/// request timeout.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long it is believed that nobody knows a bucket. Whoever creates it meanwhile tells us.
-const ASK_AGAIN: Duration = Duration::from_secs(10);
+/// Time for which a bucket is cached as unknown to all peers. A node that creates it in the
+/// meantime pushes it.
+const NEGATIVE_CACHE_TTL: Duration = Duration::from_secs(10);
 
-/// The pause between two rounds of questions: each brings all that the others know, so one serves many requests.
-const NEXT_ROUND: Duration = Duration::from_millis(50);
+/// Pause between lookup rounds. Each round fetches the peers' complete registries, so it serves
+/// many requests.
+const LOOKUP_ROUND_DELAY: Duration = Duration::from_millis(50);
 
-/// Unknown buckets that are remembered as such. Past that the oldest are forgotten and may be asked about again.
-const ASKED_MAX: usize = 1024;
+/// Maximum number of buckets cached as unknown. The oldest are evicted first.
+const NEGATIVE_CACHE_MAX: usize = 1024;
 
-/// Requests for unknown buckets that wait at the same time. The next ones are refused at once.
+/// Maximum number of requests waiting for a lookup. Further requests are rejected immediately.
 const WAITING_MAX: usize = 256;
 
-/// What goes on.
-pub(super) struct Gossip {
+/// The state of registry fetches and lookups in progress.
+pub(super) struct BucketGossip {
     /// Peers whose registry is being fetched.
     pulling: Mutex<BTreeSet<NodeId>>,
-    /// Buckets that nobody knew, and when that was.
-    asked: Mutex<BTreeMap<BucketId, Instant>>,
-    /// One round of questions at a time.
+    /// Buckets that no peer knew, with the time of the lookup.
+    negative_cache: Mutex<BTreeMap<BucketId, Instant>>,
+    /// Serializes lookup rounds.
     round: Semaphore,
     waiting: Semaphore,
 }
 
-impl Default for Gossip {
+impl Default for BucketGossip {
     fn default() -> Self {
-        Gossip {
+        BucketGossip {
             pulling: Mutex::default(),
-            asked: Mutex::default(),
+            negative_cache: Mutex::default(),
             round: Semaphore::new(1),
             waiting: Semaphore::new(WAITING_MAX),
         }
     }
 }
 
-impl Gossip {
-    fn was_asked(&self, bucket: BucketId, now: Instant) -> bool {
-        let asked = self.asked.lock();
-        asked.get(&bucket).is_some_and(|at| now < *at + ASK_AGAIN)
+impl BucketGossip {
+    fn is_cached_as_unknown(&self, bucket: BucketId, now: Instant) -> bool {
+        let negative_cache = self.negative_cache.lock();
+        negative_cache.get(&bucket).is_some_and(|at| now < *at + NEGATIVE_CACHE_TTL)
     }
 
-    fn note_asked(&self, bucket: BucketId, now: Instant) {
-        let mut asked = self.asked.lock();
-        asked.insert(bucket, now);
-        if asked.len() > ASKED_MAX {
-            asked.retain(|_, at| now < *at + ASK_AGAIN);
+    fn cache_as_unknown(&self, bucket: BucketId, now: Instant) {
+        let mut negative_cache = self.negative_cache.lock();
+        negative_cache.insert(bucket, now);
+        if negative_cache.len() > NEGATIVE_CACHE_MAX {
+            negative_cache.retain(|_, at| now < *at + NEGATIVE_CACHE_TTL);
         }
-        while asked.len() > ASKED_MAX {
-            let oldest = asked.iter().min_by_key(|(_, at)| **at).map(|(bucket, _)| *bucket);
-            asked.remove(&oldest.expect("it is not empty"));
+        while negative_cache.len() > NEGATIVE_CACHE_MAX {
+            let oldest =
+                negative_cache.iter().min_by_key(|(_, at)| **at).map(|(bucket, _)| *bucket);
+            negative_cache.remove(&oldest.expect("the cache is not empty"));
         }
     }
 }
 
-/// Tells every other member what is known here. Gives those who know it too now, on stable storage, and those who may not.
-pub(crate) async fn tell_all(replica: &LocalReplica, deadline: Instant) -> (Vec<u32>, Vec<u32>) {
+/// Pushes the registry to all other members. Returns the nodes that stored it durably and those
+/// that may not have.
+pub(crate) async fn push_all(replica: &LocalReplica, deadline: Instant) -> (Vec<u32>, Vec<u32>) {
     let registry: Bytes = replica.buckets.registry().encode().into();
-    let until = deadline.min(replica.clock.now() + ANSWER_LIMIT);
-    let told = replica
+    let until = deadline.min(replica.clock.now() + RESPONSE_TIMEOUT);
+    let pushes = replica
         .cluster
         .others()
         .into_iter()
-        .map(|peer| tell(&replica.cluster, peer, registry.clone(), until));
+        .map(|peer| push_to(&replica.cluster, peer, registry.clone(), until));
     let (known, missing): (Vec<_>, Vec<_>) =
-        join_all(told).await.into_iter().partition(|(_, knows)| *knows);
+        join_all(pushes).await.into_iter().partition(|(_, knows)| *knows);
     let ids = |peers: Vec<(NodeId, bool)>| peers.into_iter().map(|(peer, _)| peer.0).collect();
     (ids(known), ids(missing))
 }
 
-async fn tell(cluster: &Cluster, peer: NodeId, registry: Bytes, until: Instant) -> (NodeId, bool) {
+async fn push_to(
+    cluster: &Cluster,
+    peer: NodeId,
+    registry: Bytes,
+    until: Instant,
+) -> (NodeId, bool) {
     if cluster.failure_detector.is_down(peer) {
         return (peer, false);
     }
-    let request =
-        Request::BucketChange(BucketChange { change: Change::Join, asked_ms: 0, registry });
-    let reply = ask(cluster, peer, request, until).await;
+    let request = Request::BucketChange(BucketChange {
+        change: RegistryChange::Join,
+        requested_ms: 0,
+        registry,
+    });
+    let reply = call_peer(cluster, peer, request, until).await;
     (peer, matches!(reply, Some(Reply::BucketChanged(_))))
 }
 
-/// A peer has said in one number what it knows.
-pub(crate) fn heard(replica: &Arc<LocalReplica>, peer: NodeId, digest: u64) {
+/// Handles a peer's registry digest, and fetches its registry if the digest differs.
+pub(crate) fn on_peer_digest(replica: &Arc<LocalReplica>, peer: NodeId, digest: u64) {
     if digest == replica.buckets.digest() {
         return replica.buckets.note_in_sync(peer);
     }
@@ -117,24 +132,31 @@ pub(crate) fn heard(replica: &Arc<LocalReplica>, peer: NodeId, digest: u64) {
     }
     let pulls = replica.clone();
     replica.cluster.tasks.spawn(async move {
-        pull(&pulls, peer, pulls.clock.now() + ANSWER_LIMIT).await;
+        pull(&pulls, peer, pulls.clock.now() + RESPONSE_TIMEOUT).await;
         let gossip = &pulls.buckets.gossip;
         gossip.pulling.lock().remove(&peer);
     });
 }
 
-/// Takes over what a peer knows. Whether it has answered; what it said is on stable storage then.
+/// Fetches and merges a peer's registry. Returns true once the result is durable, or false on
+/// failure.
 pub(crate) async fn pull(replica: &LocalReplica, peer: NodeId, until: Instant) -> bool {
     let have = replica.buckets.digest();
-    let asked = Request::Buckets(BucketsQuery { have });
-    let Some(Reply::Buckets(known)) = ask(&replica.cluster, peer, asked, until).await else {
+    let request = Request::Buckets(BucketsQuery { known_digest: have });
+    let Some(Reply::Buckets(known)) = call_peer(&replica.cluster, peer, request, until).await
+    else {
         return false;
     };
-    take_over(replica, peer, &known).await
+    merge_registry(replica, peer, &known).await
 }
 
-/// Joins what a peer has said. Whether that was possible; it is on stable storage then.
-pub(crate) async fn take_over(replica: &LocalReplica, peer: NodeId, known: &Buckets) -> bool {
+/// Merges the registry in a peer's reply. Returns true once the result is durable, or false on
+/// failure.
+pub(crate) async fn merge_registry(
+    replica: &LocalReplica,
+    peer: NodeId,
+    known: &BucketsReply,
+) -> bool {
     if known.registry.is_empty() {
         replica.buckets.is_access_stale.store(false, Ordering::Relaxed);
         return true;
@@ -142,13 +164,13 @@ pub(crate) async fn take_over(replica: &LocalReplica, peer: NodeId, known: &Buck
     match Registry::decode(&known.registry, replica.cluster.view().bucket_n()) {
         Ok(registry) => replica.buckets.join(&registry).done().await.is_ok(),
         Err(error) => {
-            tracing::warn!(%peer, %error, "sent buckets that cannot be taken over");
+            tracing::warn!(%peer, %error, "the peer sent an invalid bucket registry");
             false
         }
     }
 }
 
-/// Takes over what every other member within reach knows.
+/// Fetches and merges the registries of all reachable members.
 pub(crate) async fn pull_all(replica: &LocalReplica, until: Instant) {
     let others = replica
         .cluster
@@ -158,40 +180,47 @@ pub(crate) async fn pull_all(replica: &LocalReplica, until: Instant) {
     join_all(others.map(|peer| pull(replica, peer, until))).await;
 }
 
-/// Somebody speaks of a bucket that this node may never have heard of: asks the others, unless that was done a moment ago.
-/// Never for long and not past the deadline.
-pub(crate) async fn learn(replica: &LocalReplica, bucket: BucketId, deadline: Instant) {
+/// Queries the peers for an unknown bucket, unless that was done recently. Waits only briefly, and
+/// never past the deadline.
+pub(crate) async fn look_up(replica: &LocalReplica, bucket: BucketId, deadline: Instant) {
     let gossip = &replica.buckets.gossip;
-    let needless =
-        || !replica.buckets.is_unheard_of(bucket) || gossip.was_asked(bucket, replica.clock.now());
-    let Ok(_place) = gossip.waiting.try_acquire() else { return };
-    let until = deadline.min(replica.clock.now() + LEARN_LIMIT);
-    let asking = async {
-        if needless() {
+    let is_unnecessary = || {
+        !replica.buckets.is_unknown(bucket)
+            || gossip.is_cached_as_unknown(bucket, replica.clock.now())
+    };
+    let Ok(_permit) = gossip.waiting.try_acquire() else { return };
+    let until = deadline.min(replica.clock.now() + LOOKUP_TIMEOUT);
+    let lookup = async {
+        if is_unnecessary() {
             return;
         }
-        let _round = gossip.round.acquire().await.expect("it is never closed");
-        if needless() {
-            return; // whoever was first has asked for us too
+        let _round = gossip.round.acquire().await.expect("the semaphore is never closed");
+        if is_unnecessary() {
+            return; // The previous round already covered this bucket.
         }
-        Scope::Node.around(pull_all(replica, until)).await;
-        if replica.buckets.is_unheard_of(bucket) {
-            gossip.note_asked(bucket, replica.clock.now());
+        Scope::Node.wrap(pull_all(replica, until)).await;
+        if replica.buckets.is_unknown(bucket) {
+            gossip.cache_as_unknown(bucket, replica.clock.now());
         }
-        tokio::time::sleep(NEXT_ROUND).await;
+        tokio::time::sleep(LOOKUP_ROUND_DELAY).await;
     };
-    let _ = tokio::time::timeout_at(until, asking).await;
+    let _ = tokio::time::timeout_at(until, lookup).await;
 }
 
-async fn ask(cluster: &Cluster, peer: NodeId, request: Request, until: Instant) -> Option<Reply> {
+async fn call_peer(
+    cluster: &Cluster,
+    peer: NodeId,
+    request: Request,
+    until: Instant,
+) -> Option<Reply> {
     let envelope = cluster.envelope(until, 0);
-    let call = cluster.transport.call(peer, Lane::Control, envelope, request);
+    let call = cluster.transport.call(peer, Channel::Control, envelope, request);
     let result = tokio::time::timeout_at(until, call).await.ok()?;
-    cluster.failure_detector.learn(peer, &result);
+    cluster.failure_detector.record_result(peer, &result);
     let (epoch, reply) = result.ok()?;
-    cluster.heard_epoch(peer, epoch);
+    cluster.on_peer_epoch(peer, epoch);
     if let Reply::Failed(failure) = &reply {
-        tracing::debug!(%peer, %failure, "said nothing of buckets");
+        tracing::debug!(%peer, %failure, "the peer rejected a bucket registry request");
     }
     Some(reply)
 }
@@ -204,21 +233,19 @@ mod tests {
         BucketId((number as u128).to_be_bytes())
     }
 
-    /// What nobody knew is not asked about for a while, and then again; however many are asked for, few are remembered, and
-    /// those the newest.
     #[tokio::test(start_paused = true)]
-    async fn unknown_buckets_are_remembered_for_a_while() {
-        let gossip = Gossip::default();
-        let begun = Instant::now();
-        gossip.note_asked(bucket(0), begun);
-        assert!(gossip.was_asked(bucket(0), begun + ASK_AGAIN / 2));
-        assert!(!gossip.was_asked(bucket(0), begun + ASK_AGAIN));
-        assert!(!gossip.was_asked(bucket(1), begun));
-        for number in 0..2 * ASKED_MAX {
-            gossip.note_asked(bucket(number), begun + Duration::from_micros(number as u64));
+    async fn negative_cache_expires_and_evicts_the_oldest_entries() {
+        let gossip = BucketGossip::default();
+        let start = Instant::now();
+        gossip.cache_as_unknown(bucket(0), start);
+        assert!(gossip.is_cached_as_unknown(bucket(0), start + NEGATIVE_CACHE_TTL / 2));
+        assert!(!gossip.is_cached_as_unknown(bucket(0), start + NEGATIVE_CACHE_TTL));
+        assert!(!gossip.is_cached_as_unknown(bucket(1), start));
+        for number in 0..2 * NEGATIVE_CACHE_MAX {
+            gossip.cache_as_unknown(bucket(number), start + Duration::from_micros(number as u64));
         }
-        let asked = gossip.asked.lock();
-        assert_eq!(asked.len(), ASKED_MAX);
-        assert!(asked.keys().all(|asked| *asked >= bucket(ASKED_MAX)));
+        let cache = gossip.negative_cache.lock();
+        assert_eq!(cache.len(), NEGATIVE_CACHE_MAX);
+        assert!(cache.keys().all(|cached| *cached >= bucket(NEGATIVE_CACHE_MAX)));
     }
 }

@@ -1,38 +1,44 @@
-//! Strong keys whose partition moves: from whom a joining owner copies, and what a former one keeps.
+//! Strong keys in a moving partition: the sources for a joining owner, and the data of a former
+//! one.
 //!
-//! Of a bucket with N copies the first N owners decide, before and after. **Who enters copies from who leaves**, never from an owner that stays:
-//! what was agreed on may lie with any majority, and the one who leaves takes its share of that away. If it is dead all others are asked.
-//! Owners that stay and only change places copy nothing. They may have promised something, and to take in more would break that.
+//! For a bucket with N replicas, the first N owners vote, both before and after the move. **A
+//! joining owner copies from a leaving owner**, never from one that stays: an agreed value may be
+//! held by any majority, and the leaving owner takes its part of that majority away. If the leaving
+//! owner is dead, the joining owner copies from all others. Owners that only change their position
+//! copy nothing, since accepting more could violate their promises.
 //!
-//! What a former owner still holds is of no use to anybody: who took its place has it. If it becomes an owner again it begins empty,
-//! in the same commit in which it learns of that.
+//! A former owner's remaining rows are not needed, because its successor has them. If it becomes an
+//! owner again, it deletes them in the commit that stores the new view.
 
 use atoll_antientropy::Kind;
-use atoll_ring::{MemberState, NodeId, Owners, Partition, View};
+use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, View};
 
 use super::is_strong;
 use crate::{
-    replica::{LocalReplica, buckets::of_row},
-    storage::{Space, StoreError, Write, summary::Summary},
+    replica::{LocalReplica, buckets::bucket_of_row},
+    storage::{Keyspace, RowWrite, StoreError, summary::RecordSummary},
 };
 
-/// Rows looked at in one go.
+/// Rows read per scan.
 const PAGE: usize = 1024;
 
-/// The owners from which a node copies the strong keys with so many copies; nobody, if it enters none.
+/// Returns the owners from which `node` copies strong keys with replication factor `n`. The result
+/// is empty unless the node is joining the first `n` owners.
 pub(crate) fn sources(view: &View, node: NodeId, partition: Partition, n: u8) -> Vec<NodeId> {
-    let Owners::Joint { old, new } = view.owners(partition).first(n) else { return Vec::new() };
+    let PartitionOwners::Joint { old, new } = view.owners(partition).first(n) else {
+        return Vec::new();
+    };
     let mut enters = new.iter().filter(|owner| !old.contains(owner));
-    let Some(place) = enters.position(|owner| *owner == node) else { return Vec::new() };
+    let Some(index) = enters.position(|owner| *owner == node) else { return Vec::new() };
     let is_dead =
         |owner: &NodeId| view.member(*owner).is_none_or(|member| member.state == MemberState::Dead);
-    match old.iter().filter(|owner| !new.contains(owner)).nth(place) {
+    match old.iter().filter(|owner| !new.contains(owner)).nth(index) {
         Some(leaves) if !is_dead(leaves) => vec![*leaves],
         Some(_) | None => old.iter().copied().filter(|owner| !is_dead(owner)).collect(),
     }
 }
 
-/// How many copies there are of strong keys, in any bucket.
+/// Returns the distinct replication factors of all strong buckets.
 pub(crate) fn copies(replica: &LocalReplica) -> Vec<u8> {
     if !replica.buckets.any_strong() {
         return Vec::new();
@@ -45,12 +51,16 @@ pub(crate) fn copies(replica: &LocalReplica) -> Vec<u8> {
     copies
 }
 
-/// Removes what is left of strong keys that this node once kept and begins to keep again in the next view. The writes belong into the commit of that
-/// view.
+/// Returns the writes that delete leftover strong keys which this node once owned and will own
+/// again in `next`. They must be committed with that view.
 ///
-/// Whoever enters has to copy, and no move ends before it has said so. So a node that has missed when it left, and when it was to enter again,
-/// finds itself among those who enter here at the latest.
-pub(crate) fn begin_empty(replica: &LocalReplica, next: &View) -> Result<Vec<Write>, StoreError> {
+/// A joining owner must copy, and a move does not finish until it reports the copy. A node that
+/// missed both its departure and the start of its return therefore still sees itself as joining
+/// here.
+pub(crate) fn clear_regained_partitions(
+    replica: &LocalReplica,
+    next: &View,
+) -> Result<Vec<RowWrite>, StoreError> {
     let (copies, view, me) = (copies(replica), replica.cluster.view(), replica.cluster.id);
     let mut writes = Vec::new();
     if copies.is_empty() {
@@ -69,17 +79,19 @@ pub(crate) fn begin_empty(replica: &LocalReplica, next: &View) -> Result<Vec<Wri
         let mut after = None;
         loop {
             let prefix = partition.0.to_be_bytes();
-            let page = replica.disk.scan_queued(Space::Digests, &prefix, after.as_deref(), PAGE)?;
+            let page =
+                replica.disk.scan_queued(Keyspace::Digests, &prefix, after.as_deref(), PAGE)?;
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
-            for (row, said) in page {
-                let bucket = of_row(&row);
+            for (row, digest_value) in page {
+                let bucket = bucket_of_row(&row);
                 let n = replica.buckets.copies(bucket);
                 if is_strong(replica, bucket) && is_new(partition, n) {
-                    // the tree has to forget them too, or the copy that follows finds nothing missing
-                    replica.trees.update(&row, Some(Summary::read(&said)), None);
-                    let gone = |space| Write { space, row: row.clone(), value: None };
-                    writes.extend([gone(Space::Data), gone(Space::Digests)]);
+                    // Remove them from the tree too, or the following copy would find no
+                    // difference.
+                    replica.trees.update(&row, Some(RecordSummary::read(&digest_value)), None);
+                    let delete = |space| RowWrite { space, row: row.clone(), value: None };
+                    writes.extend([delete(Keyspace::Data), delete(Keyspace::Digests)]);
                 }
             }
         }
@@ -91,56 +103,67 @@ pub(crate) fn begin_empty(replica: &LocalReplica, next: &View) -> Result<Vec<Wri
 mod tests {
     use std::collections::BTreeMap;
 
-    use atoll_ring::{ClusterId, Command, Entry, Epoch, Member, Partitions, Wish};
+    use atoll_ring::{
+        ClusterId, Epoch, Member, MembershipCommand, MembershipEntry, Partitions, TopologyChange,
+    };
 
     use super::*;
 
     const P: Partition = Partition(0);
 
-    /// The partition on its way from the first three of five nodes to these, given as places. With who copies from whom, by place.
-    fn copying(target: [usize; 3], n: u8, dead: Option<usize>) -> Vec<(usize, Vec<usize>)> {
+    /// Moves a partition from the first three of five nodes to `target`, given as node indices.
+    /// Returns each copying node with its sources, also as indices.
+    fn copy_plan(target: [usize; 3], n: u8, dead: Option<usize>) -> Vec<(usize, Vec<usize>)> {
         let member = |id: u32| Member {
             id: NodeId(id),
             incarnation: 0,
-            address: ([127, 0, 0, 1], u16::try_from(id).expect("small")).into(),
+            address: ([127, 0, 0, 1], u16::try_from(id).expect("member ID fits in a port number"))
+                .into(),
             zone: "z".into(),
             weight: 1,
             state: MemberState::Active,
         };
         let partitions = Partitions::new(1).expect("a power of two");
         let members = (1..=5).map(member).collect();
-        let (mut view, _) = View::create(ClusterId([7; 16]), partitions, 3, members).expect("good");
-        let mut places = view.owners(P).all();
+        let (mut view, _) =
+            View::create(ClusterId([7; 16]), partitions, 3, members).expect("valid view");
+        let mut nodes = view.owners(P).all();
         let all = view.members().iter().map(|member| member.id);
-        places.extend(all.filter(|id| !view.owners(P).contains(*id)).collect::<Vec<_>>());
-        let moves = BTreeMap::from([(P, target.map(|place| places[place]).to_vec())]);
+        nodes.extend(all.filter(|id| !view.owners(P).contains(*id)).collect::<Vec<_>>());
+        let moves = BTreeMap::from([(P, target.map(|index| nodes[index]).to_vec())]);
         let mut next = |command| {
-            let entry = Entry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
-            view = view.apply(&entry).expect("it fits");
+            let entry = MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
+            view = view.apply(&entry).expect("the command is valid");
             view.epoch()
         };
-        let wish = match dead {
-            Some(place) => Wish::RemoveDead { node: places[place] },
-            None => Wish::Rebalance,
+        let change = match dead {
+            Some(index) => TopologyChange::RemoveDead { node: nodes[index] },
+            None => TopologyChange::Rebalance,
         };
-        next(Command::Change { base: Epoch(1), wish, moves });
-        next(Command::Begin { partitions: vec![P] });
-        let place = |node: &NodeId| places.iter().position(|other| other == node).expect("known");
-        let of = |node: &NodeId| {
-            let sources: Vec<usize> = sources(&view, *node, P, n).iter().map(place).collect();
-            (!sources.is_empty()).then(|| (place(node), sources))
+        next(MembershipCommand::Change { base: Epoch(1), change, moves });
+        next(MembershipCommand::Begin { partitions: vec![P] });
+        let index_of = |node: &NodeId| {
+            nodes.iter().position(|other| other == node).expect("the node is a member")
         };
-        places.iter().filter_map(of).collect()
+        let sources_of = |node: &NodeId| {
+            let sources: Vec<usize> = sources(&view, *node, P, n).iter().map(index_of).collect();
+            (!sources.is_empty()).then(|| (index_of(node), sources))
+        };
+        nodes.iter().filter_map(sources_of).collect()
     }
 
-    /// Who enters copies from who leaves, whatever seats they have. Who stays copies nothing.
+    /// Slots do not matter, and owners that stay copy nothing.
     #[test]
-    fn who_enters_copies_from_who_leaves() {
-        assert_eq!(copying([3, 1, 2], 3, None), [(3, vec![0])]);
-        assert_eq!(copying([1, 3, 2], 3, None), [(3, vec![0])], "not from the one that moves up");
-        assert_eq!(copying([2, 1, 0], 3, None), []);
-        assert_eq!(copying([2, 1, 0], 1, None), [(2, vec![0])], "of one copy");
-        assert_eq!(copying([3, 4, 2], 3, None), [(3, vec![0]), (4, vec![1])]);
-        assert_eq!(copying([3, 1, 2], 3, Some(0)), [(3, vec![1, 2])], "the dead leave nothing");
+    fn joining_owner_copies_from_the_leaving_owner() {
+        assert_eq!(copy_plan([3, 1, 2], 3, None), [(3, vec![0])]);
+        assert_eq!(copy_plan([1, 3, 2], 3, None), [(3, vec![0])], "not from the one that moves up");
+        assert_eq!(copy_plan([2, 1, 0], 3, None), []);
+        assert_eq!(copy_plan([2, 1, 0], 1, None), [(2, vec![0])], "replication factor 1");
+        assert_eq!(copy_plan([3, 4, 2], 3, None), [(3, vec![0]), (4, vec![1])]);
+        assert_eq!(
+            copy_plan([3, 1, 2], 3, Some(0)),
+            [(3, vec![1, 2])],
+            "a dead owner is not a source"
+        );
     }
 }

@@ -1,5 +1,5 @@
 //! The strong keys on which clients wait. The acceptor signals changes here, and
-//! [`crate::strong::watch`] reads the keys and answers the clients.
+//! [`crate::strong::watch`] reads the keys and replies to the clients.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_wire::{ErrorCode, Failure, Found};
+use atoll_wire::{ErrorCode, Failure, ReadResponse};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{
@@ -20,101 +20,103 @@ use tokio::{
 
 use crate::mutation::{self, Mutation};
 
-/// Who may wait at the same time, for all keys together. A few KiB each.
+/// Maximum number of concurrent watchers across all keys. Each takes a few KiB.
 const WATCHERS_MAX: usize = 65_536;
 
-/// And for how many keys. The last value of each is in memory.
+/// Maximum number of watched keys. The latest value of each is kept in memory.
 const KEYS_MAX: usize = 8192;
 
-/// How soon a key is read again after an error, or by a node that is not an owner.
-pub(crate) const LOOK_AGAIN_SOON: Duration = Duration::from_secs(1);
+/// Delay before a key is read again after an error, or by a node that is not an owner.
+pub(crate) const REREAD_DELAY: Duration = Duration::from_secs(1);
 
-pub(crate) type Shown = Option<Result<Found, Failure>>;
+pub(crate) type WatchResult = Option<Result<ReadResponse, Failure>>;
 
-/// The keys that somebody waits for.
+/// The watched keys of a node.
 #[derive(Default)]
 pub(crate) struct Watches {
-    keys: Mutex<BTreeMap<Bytes, Watched>>,
-    /// Whether there are any: every write asks.
+    keys: Mutex<BTreeMap<Bytes, WatchedKey>>,
+    /// True if any key is watched. Checked on every write.
     any: AtomicBool,
     waiting: AtomicUsize,
 }
 
-/// One who waits.
-pub(crate) struct Waits<'a>(&'a AtomicUsize);
+/// Counts one watcher until dropped.
+pub(crate) struct WatcherGuard<'a>(&'a AtomicUsize);
 
-impl Drop for Waits<'_> {
+impl Drop for WatcherGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-struct Watched {
-    look: Arc<Notify>,
-    looked_at: Instant,
-    /// What the last look has shown. Whoever waits has a receiver.
-    shown: watch::Sender<Shown>,
-    /// Wakes them in the order in which they came. The channel would draw an order, and a simulated run would not repeat.
+struct WatchedKey {
+    reread: Arc<Notify>,
+    read_at: Instant,
+    /// The result of the latest read. Each watcher holds a receiver.
+    latest: watch::Sender<WatchResult>,
+    /// Wakes watchers in arrival order. The channel would wake them in random order, making
+    /// simulated runs irreproducible.
     changed: Arc<Notify>,
 }
 
 impl Watches {
-    /// Something of a key was accepted here.
+    /// Triggers a reread of a watched key after this node has accepted a record for it.
     pub(crate) fn accepted(&self, row: &Bytes) {
         if self.any.load(Ordering::Relaxed)
             && let Some(watched) = self.keys.lock().get(row)
         {
-            watched.look.notify_one();
+            watched.reread.notify_one();
         }
     }
 
-    /// The ring has changed: what an owner was told before, another one may be told from now on.
-    pub(crate) fn look_at_all(&self) {
-        self.keys.lock().values().for_each(|watched| watched.look.notify_one());
+    /// Triggers a reread of all watched keys after a ring change, since changes may now go to other
+    /// owners.
+    pub(crate) fn reread_all(&self) {
+        self.keys.lock().values().for_each(|watched| watched.reread.notify_one());
     }
 
-    /// Lets somebody wait, if there are not too many.
-    pub(crate) fn enter(&self) -> Result<Waits<'_>, Failure> {
-        let waits = Waits(&self.waiting);
+    /// Admits a watcher, unless the limit has been reached.
+    pub(crate) fn enter(&self) -> Result<WatcherGuard<'_>, Failure> {
+        let guard = WatcherGuard(&self.waiting);
         match self.waiting.fetch_add(1, Ordering::Relaxed) < WATCHERS_MAX {
-            true => Ok(waits),
-            false => Err(crowded()),
+            true => Ok(guard),
+            false => Err(too_many_watches()),
         }
     }
 
-    /// A receiver of what is shown of a key. Also gives what is needed to look at it, if nobody does that yet.
+    /// Subscribes to a key. For its first watcher, also returns the reread notification, and the
+    /// caller must start reading the key.
     pub(crate) fn join(
         &self,
         row: &Bytes,
-        seen: u64,
+        seen_revision: u64,
         now: Instant,
-    ) -> Result<(watch::Receiver<Shown>, Option<Arc<Notify>>), Failure> {
+    ) -> Result<(watch::Receiver<WatchResult>, Option<Arc<Notify>>), Failure> {
         let mut keys = self.keys.lock();
         if let Some(watched) = keys.get(row) {
-            // whoever comes is told what there is now, unless it comes back for what follows a recent look
-            let is_back =
-                matches!(&*watched.shown.borrow(), Some(Ok(found)) if revision(found) == seen);
-            if !is_back || now >= watched.looked_at + LOOK_AGAIN_SOON {
-                watched.look.notify_one();
+            // Reread for a new watcher, unless it already has the result of a recent read.
+            let is_up_to_date = matches!(&*watched.latest.borrow(), Some(Ok(found)) if revision(found) == seen_revision);
+            if !is_up_to_date || now >= watched.read_at + REREAD_DELAY {
+                watched.reread.notify_one();
             }
-            return Ok((watched.shown.subscribe(), None));
+            return Ok((watched.latest.subscribe(), None));
         }
         if keys.len() >= KEYS_MAX {
-            return Err(crowded());
+            return Err(too_many_watches());
         }
-        let (look, (shown, waits)) = (Arc::new(Notify::new()), watch::channel(None));
+        let (reread, (latest, receiver)) = (Arc::new(Notify::new()), watch::channel(None));
         keys.insert(
             row.clone(),
-            Watched { look: look.clone(), looked_at: now, shown, changed: Arc::default() },
+            WatchedKey { reread: reread.clone(), read_at: now, latest, changed: Arc::default() },
         );
         self.any.store(true, Ordering::Relaxed);
-        Ok((waits, Some(look)))
+        Ok((receiver, Some(reread)))
     }
 
-    /// Whether somebody waits for a key. If not it is looked at no longer.
+    /// Returns true if the key still has watchers. Otherwise stops watching it.
     pub(crate) fn is_wanted(&self, row: &Bytes) -> bool {
         let mut keys = self.keys.lock();
-        let is_wanted = keys.get(row).is_some_and(|watched| watched.shown.receiver_count() > 0);
+        let is_wanted = keys.get(row).is_some_and(|watched| watched.latest.receiver_count() > 0);
         if !is_wanted {
             keys.remove(row);
             self.any.store(!keys.is_empty(), Ordering::Relaxed);
@@ -122,24 +124,29 @@ impl Watches {
         is_wanted
     }
 
-    /// Shows all who wait what there is, and gives to how many that is news.
-    pub(crate) fn show(&self, row: &Bytes, found: Result<Found, Failure>, now: Instant) -> usize {
+    /// Publishes a read result to the key's watchers. Returns how many of them see a change.
+    pub(crate) fn publish(
+        &self,
+        row: &Bytes,
+        found: Result<ReadResponse, Failure>,
+        now: Instant,
+    ) -> usize {
         let mut keys = self.keys.lock();
         let Some(watched) = keys.get_mut(row) else { return 0 };
-        watched.looked_at = now;
-        let is_news = watched.shown.send_if_modified(|shown| {
-            if mutation::is_on(Mutation::WatchKeepsFirst) && matches!(shown, Some(Ok(_))) {
+        watched.read_at = now;
+        let has_changed = watched.latest.send_if_modified(|latest| {
+            if mutation::is_on(Mutation::WatchKeepsFirst) && matches!(latest, Some(Ok(_))) {
                 return false;
             }
-            let is_known = matches!((&*shown, &found), (Some(Ok(known)), Ok(found))
+            let is_known = matches!((&*latest, &found), (Some(Ok(known)), Ok(found))
                 if revision(known) == revision(found));
-            *shown = Some(found);
+            *latest = Some(found);
             !is_known
         });
-        if is_news {
+        if has_changed {
             watched.changed.notify_waiters();
         }
-        if is_news { watched.shown.receiver_count() } else { 0 }
+        if has_changed { watched.latest.receiver_count() } else { 0 }
     }
 
     /// Returns the notification that fires when a watched key changes.
@@ -148,11 +155,11 @@ impl Watches {
     }
 }
 
-fn crowded() -> Failure {
-    let detail = "too many watch keys through this node; ask another";
+fn too_many_watches() -> Failure {
+    let detail = "this node has reached its limit of watches; use another node";
     Failure::refused(ErrorCode::Overloaded, detail)
 }
 
-pub(crate) fn revision(found: &Found) -> u64 {
-    found.receipt.agreed.as_ref().map_or(0, |agreed| agreed.revision)
+pub(crate) fn revision(found: &ReadResponse) -> u64 {
+    found.receipt.consensus.as_ref().map_or(0, |agreed| agreed.revision)
 }

@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::OwnedMutexGuard;
 
-use super::Disk;
+use super::CommitQueue;
 
-impl Disk {
+impl CommitQueue {
     /// Stops the writer before its next commit, until the guard is dropped. Writes are still queued
     /// and visible to reads, but are not acknowledged. This does not wait for a sync in progress.
     pub(crate) async fn pause(&self) -> OwnedMutexGuard<()> {

@@ -1,40 +1,43 @@
-//! Reading rows in order as they will be when all that is queued has been applied.
+//! Ordered scans that include queued writes.
 //!
-//! Single rows are looked up in what is queued first. A scan has to bring two sorted lists together, of which the one on the
-//! disk may grow by what was in the other a moment ago.
+//! Point reads simply check the queue first. A scan must merge two sorted lists, while the writer
+//! may be moving rows from the queue to the store.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::Disk;
-use crate::storage::{Space, StoreError};
+use super::CommitQueue;
+use crate::storage::{Keyspace, StoreError};
 
-impl Disk {
-    /// As [`Disk::scan`], as if all that is queued had been applied.
+impl CommitQueue {
+    /// Like [`CommitQueue::scan`], but as if all queued writes had been applied.
     ///
     /// # Errors
     /// The engine failed; the node stops.
     pub fn scan_queued(
         &self,
-        space: Space,
+        space: Keyspace,
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        // first what is queued: whatever the writer applies from now on is in both, and the same
+        // Read the queue first: anything that the writer applies afterwards appears identically in
+        // both.
         let queued: BTreeMap<Bytes, Option<Bytes>> = {
-            let ahead = self.shared.ahead.lock();
-            let behind = |row: &Bytes| after.is_none_or(|after| row[..] > *after);
-            ahead
+            let pending = self.shared.pending.lock();
+            let is_after_cursor = |row: &Bytes| after.is_none_or(|after| row[..] > *after);
+            pending
                 .iter()
-                .filter(|((at, row), _)| *at == space && row.starts_with(prefix) && behind(row))
+                .filter(|((at, row), _)| {
+                    *at == space && row.starts_with(prefix) && is_after_cursor(row)
+                })
                 .map(|((_, row), (_, value))| (row.clone(), value.clone()))
                 .collect()
         };
-        // every row that is about to go leaves room for another
-        let gone = queued.values().filter(|value| value.is_none()).count();
-        let wanted = limit.saturating_add(gone);
+        // Read one extra row for each queued delete.
+        let deletions = queued.values().filter(|value| value.is_none()).count();
+        let wanted = limit.saturating_add(deletions);
         let applied = self.scan(space, prefix, after, wanted)?;
         if queued.is_empty() {
             return Ok(applied);
@@ -43,7 +46,7 @@ impl Disk {
         let mut rows: BTreeMap<Bytes, Bytes> = applied.into_iter().collect();
         let last = rows.last_key_value().map(|(row, _)| row.clone());
         for (row, value) in queued {
-            // behind the last applied row of a full page there may be others before it
+            // Beyond the last row of a full page, unread stored rows may precede this one.
             if more && last.as_ref().is_some_and(|last| row > *last) {
                 continue;
             }

@@ -7,23 +7,23 @@ use bytes::Bytes;
 use super::RowRange;
 use crate::{
     mutation::{self, Mutation},
-    storage::{Space, Write, meta},
+    storage::{Keyspace, RowWrite, meta},
 };
 
 /// Returns the copies of the metadata writes in a batch.
-pub(super) fn copies_of(writes: &[Write]) -> Vec<Write> {
-    let metadata = writes.iter().filter(|write| write.space == Space::Meta);
-    metadata.map(|write| Write { space: Space::Mirror, ..write.clone() }).collect()
+pub(super) fn copies_of(writes: &[RowWrite]) -> Vec<RowWrite> {
+    let metadata = writes.iter().filter(|write| write.space == Keyspace::Meta);
+    metadata.map(|write| RowWrite { space: Keyspace::Mirror, ..write.clone() }).collect()
 }
 
 /// One copy of the metadata as it was read.
-pub(super) struct Side {
+pub(super) struct MetadataCopy {
     pub(super) rows: BTreeMap<Bytes, Bytes>,
     /// Ranges in which rows may be missing or stale.
     pub(super) damaged: Vec<RowRange>,
 }
 
-impl Side {
+impl MetadataCopy {
     /// Returns the row if it exists and its checksum is valid.
     pub(super) fn valid(&self, row: &Bytes) -> Option<&Bytes> {
         self.rows.get(row).filter(|value| meta::open(row, value).is_ok())
@@ -42,13 +42,13 @@ pub(super) struct Reconciled {
     /// The best known value of every row.
     pub(super) rows: BTreeMap<Bytes, Bytes>,
     /// The writes that make both copies equal to `rows`.
-    pub(super) writes: Vec<Write>,
+    pub(super) writes: Vec<RowWrite>,
     /// Ranges in which neither copy can be trusted.
     pub(super) lost: Vec<RowRange>,
 }
 
 /// Repairs each copy from the other. The primary copy wins where both are intact.
-pub(super) fn reconcile(primary: &Side, mirror: &Side) -> Reconciled {
+pub(super) fn reconcile(primary: &MetadataCopy, mirror: &MetadataCopy) -> Reconciled {
     let mut result = Reconciled::default();
     for range in &primary.damaged {
         result.lost.extend(mirror.damaged.iter().filter_map(|other| range.intersection(other)));
@@ -65,9 +65,9 @@ pub(super) fn reconcile(primary: &Side, mirror: &Side) -> Reconciled {
             result.lost.push(RowRange::spanning(row, Some(row.clone())));
             first.or(second)
         };
-        for (space, side) in [(Space::Meta, primary), (Space::Mirror, mirror)] {
-            if side.rows.get(row) != value {
-                result.writes.push(Write { space, row: row.clone(), value: value.cloned() });
+        for (space, copy) in [(Keyspace::Meta, primary), (Keyspace::Mirror, mirror)] {
+            if copy.rows.get(row) != value {
+                result.writes.push(RowWrite { space, row: row.clone(), value: value.cloned() });
             }
         }
         result.rows.extend(value.map(|value| (row.clone(), value.clone())));

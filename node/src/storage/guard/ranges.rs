@@ -1,13 +1,13 @@
-//! Ranges of rows, and the record of which ranges of the data are damaged.
+//! Row ranges, and the record of which ranges of the data are corrupt.
 
 use atoll_ring::Partition;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Sorts after the name of every row.
+/// Sorts after every row key.
 const END: &[u8] = &[0xff; 34];
 
-/// The rows of a space whose names are greater than `after` and not greater than `last`.
+/// The rows of a keyspace whose keys are greater than `after` and not greater than `last`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RowRange {
     /// The exclusive lower bound.
@@ -21,7 +21,7 @@ impl RowRange {
     pub const ALL: RowRange = RowRange { after: Bytes::new(), last: Bytes::from_static(END) };
 
     /// Returns a range that contains `first` to `last` inclusive (`None` is unbounded). It may
-    /// begin slightly before `first`, because most names have no immediate predecessor.
+    /// begin slightly before `first`, because most keys have no immediate predecessor.
     pub fn spanning(first: &[u8], last: Option<Bytes>) -> RowRange {
         let after = match first.split_last() {
             None => Vec::new(),
@@ -31,31 +31,31 @@ impl RowRange {
         RowRange { after: after.into(), last: last.unwrap_or(RowRange::ALL.last) }
     }
 
-    /// Returns the range of the rows whose names are longer than `prefix` and begin with it.
-    pub fn of_prefix(prefix: &[u8]) -> RowRange {
+    /// Returns the range of the rows whose keys begin with `prefix` and are longer than it.
+    pub fn for_prefix(prefix: &[u8]) -> RowRange {
         RowRange { after: Bytes::copy_from_slice(prefix), last: [prefix, END].concat().into() }
     }
 
     /// Returns the range of the data rows of a partition.
-    pub fn of_partition(partition: Partition) -> RowRange {
-        RowRange::of_prefix(&partition.0.to_be_bytes())
+    pub fn for_partition(partition: Partition) -> RowRange {
+        RowRange::for_prefix(&partition.0.to_be_bytes())
     }
 
-    /// Returns true if the row lies in the range.
+    /// Returns true if the range contains the row.
     pub fn contains(&self, row: &[u8]) -> bool {
         *self.after < *row && *row <= *self.last
     }
 
-    /// Returns the rows that lie in both ranges, or `None` if the ranges are disjoint.
+    /// Returns the intersection of two ranges, or `None` if they are disjoint.
     pub fn intersection(&self, other: &RowRange) -> Option<RowRange> {
         let (after, last) = ((&self.after).max(&other.after), (&self.last).min(&other.last));
         (after < last).then(|| RowRange { after: after.clone(), last: last.clone() })
     }
 }
 
-/// What may be missing or stale in a damaged range.
+/// The data that may be missing or stale in a corrupt range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Loss {
+pub enum RangeLoss {
     /// Records. Their digests identify the affected keys.
     Records,
     /// Digests. They can be recomputed from the records.
@@ -68,22 +68,22 @@ pub enum Loss {
     },
 }
 
-impl Loss {
+impl RangeLoss {
     /// Unknown keys of all buckets.
-    pub const ALL_KEYS: Loss = Loss::Keys { copies: u8::MAX };
+    pub const ALL_KEYS: RangeLoss = RangeLoss::Keys { copies: u8::MAX };
 
     /// Returns the highest replication factor whose records cannot be trusted; `None` if all can.
     pub fn copies(self) -> Option<u8> {
         match self {
-            Loss::Records => Some(u8::MAX),
-            Loss::Digests => None,
-            Loss::Keys { copies } => Some(copies),
+            RangeLoss::Records => Some(u8::MAX),
+            RangeLoss::Digests => None,
+            RangeLoss::Keys { copies } => Some(copies),
         }
     }
 
     /// Returns true if the node can deal with the loss without other replicas.
     pub fn is_local(self) -> bool {
-        matches!(self, Loss::Records | Loss::Digests)
+        matches!(self, RangeLoss::Records | RangeLoss::Digests)
     }
 }
 
@@ -92,11 +92,11 @@ impl Loss {
 pub struct DamagedRange {
     /// Identifies the range until it is replaced.
     pub id: u64,
-    /// The ID of the range that this one was split from, or its own ID. Later damage has a higher
-    /// origin.
+    /// The ID of the range that this one was split from, or its own ID. Later corruption has a
+    /// higher origin.
     pub origin: u64,
     /// The rows.
     pub rows: RowRange,
-    /// What may be missing.
-    pub loss: Loss,
+    /// The data that may be missing.
+    pub loss: RangeLoss,
 }

@@ -1,4 +1,4 @@
-//! A store as a power loss leaves it, damaged copies of it, and what is noticed when they are opened.
+//! A store as a power loss leaves it, and the outcome of opening corrupted copies of it.
 
 use std::{
     collections::BTreeMap,
@@ -8,66 +8,68 @@ use std::{
     sync::Arc,
 };
 
-use atoll_antientropy::{Actor, Context, Event, State};
-use atoll_engine::{Directory, Engine, Settings};
+use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent};
+use atoll_engine::{Engine, EngineSettings, OsDirectory};
 use atoll_node::storage::{
-    ReadError, Space, Store as _, Write, commit::Disk, engine::EngineStore, mark::DurableMark,
-    record::Record, rows,
+    Keyspace, RowWrite, Store as _, StoreReadError, commit::CommitQueue, engine::EngineStore,
+    mark::DurableMark, record::StoredRecord, rows,
 };
 use atoll_ring::{Partition, Token};
-use atoll_wire::{Ack, BucketId};
+use atoll_wire::{AckLevel, BucketId};
 use bytes::Bytes;
 use tempfile::TempDir;
 
-/// A folder with a store that holds acknowledged writes, and what they were.
+/// A directory containing a store with acknowledged writes, and the expected values.
 pub struct Image {
-    folder: TempDir,
+    dir: TempDir,
     /// The newest value of each row.
     expected: BTreeMap<Bytes, Bytes>,
 }
 
-/// What came of opening a damaged store.
+/// The outcome of opening a corrupted store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Led {
-    /// All that was acknowledged is there.
-    Whole,
-    /// The store reports one row as damaged, and all others are intact.
+pub enum OpenOutcome {
+    /// All acknowledged writes are present.
+    Intact,
+    /// The store reports one row as corrupt, and all others are intact.
     OneRowDamaged,
-    /// The engine does not open it, or more than one read fails.
+    /// The engine fails to open the store, or more than one read fails.
     EngineRefuses,
-    /// Our commit number is not the one that was fsynced.
-    LossNoticed,
-    /// The checksum of a record or of the commit's row is wrong, or a digest is there without its record.
-    RecordNoticed,
-    /// Something acknowledged is gone or old, and nobody has noticed.
-    Silent,
+    /// The commit number differs from the one that was fsynced.
+    LossDetected,
+    /// The checksum of a record or of the commit row is wrong, or a digest exists without its
+    /// record.
+    CorruptionDetected,
+    /// An acknowledged write is missing or stale, and this was not detected.
+    SilentLoss,
 }
 
-impl fmt::Display for Led {
+impl fmt::Display for OpenOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Led::Whole => "nothing is missing",
-            Led::OneRowDamaged => "one row is damaged",
-            Led::EngineRefuses => "the engine refuses",
-            Led::LossNoticed => "the commit number tells",
-            Led::RecordNoticed => "a checksum tells",
-            Led::Silent => "SILENT LOSS",
+            OpenOutcome::Intact => "nothing is missing",
+            OpenOutcome::OneRowDamaged => "one row is corrupt",
+            OpenOutcome::EngineRefuses => "the engine reports an error",
+            OpenOutcome::LossDetected => "detected by the commit number",
+            OpenOutcome::CorruptionDetected => "detected by a checksum",
+            OpenOutcome::SilentLoss => "SILENT LOSS",
         })
     }
 }
 
-fn put_into_tables(store: &Path) {
-    let settings = Settings { has_threads: false, ..Settings::default() };
-    let folder = Directory::at(store).expect("ours");
-    let engine = Engine::open(folder, settings).expect("whole");
+fn flush_to_tables(store: &Path) {
+    let settings = EngineSettings { has_threads: false, ..EngineSettings::default() };
+    let dir = OsDirectory::create_at(store).expect("test file I/O succeeds");
+    let engine = Engine::open(dir, settings).expect("the store is intact");
     engine.reclaim();
-    while engine.maintain().expect("a good disk") {}
+    while engine.maintain().expect("disk I/O succeeds") {}
 }
 
-/// A folder in memory where there is such a place: what is synced there is not the point here, and thousands of syncs are.
+/// Creates a temporary directory, in memory if possible. These tests perform thousands of syncs and
+/// do not need real durability.
 fn scratch() -> TempDir {
     let memory = tempfile::tempdir_in("/dev/shm");
-    memory.or_else(|_| tempfile::tempdir()).expect("a folder")
+    memory.or_else(|_| tempfile::tempdir()).expect("a directory")
 }
 
 /// The row of a key.
@@ -76,14 +78,17 @@ pub fn row(key: usize) -> Bytes {
 }
 
 impl Image {
-    /// One commit per write: this many, of these keys in turn, each with a value of so many bytes; each acknowledged as
-    /// fsynced before the next. Left as it lies at that moment, or after the engine was closed and has put all names into tables.
-    pub fn of(writes: usize, keys: usize, value_bytes: usize, closed: bool) -> Image {
-        let folder = scratch();
+    /// Performs `writes` fsynced commits, cycling through `keys` keys with values of `value_bytes`
+    /// bytes. The image is taken immediately afterwards or, if `closed`, after the engine has been
+    /// closed and flushed to SSTables.
+    pub fn create(writes: usize, keys: usize, value_bytes: usize, closed: bool) -> Image {
+        let dir = scratch();
         let live = scratch();
-        let store = Arc::new(EngineStore::open(&live.path().join("store")).expect("new"));
+        let store =
+            Arc::new(EngineStore::open(&live.path().join("store")).expect("the store opens"));
         let mark = mark(live.path());
-        let (disk, writer) = Disk::on_thread(store.clone(), Some(mark)).expect("new");
+        let (disk, writer) =
+            CommitQueue::on_thread(store.clone(), Some(mark)).expect("the store opens");
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         let mut expected = BTreeMap::new();
         for number in 0..writes {
@@ -91,12 +96,14 @@ impl Image {
             let mut value = number.to_be_bytes().to_vec();
             value.resize(value.len() + value_bytes, number as u8);
             let digest = Bytes::copy_from_slice(&value[..8]);
-            let event = Event::alone(Actor::new(1, 0), number as u64 + 1);
-            let state = State::put(&Context::new(), event, value.into());
-            let value = Record::encode(&row, None, &state.encode());
-            let write = |space, value| Write { space, row: row.clone(), value: Some(value) };
-            let both = vec![write(Space::Data, value.clone()), write(Space::Digests, digest)];
-            runtime.block_on(disk.write(both, Ack::Durable).done()).expect("a good disk");
+            let event = DotEvent::single(Actor::new(1, 0), number as u64 + 1);
+            let state = CrdtState::put(&CausalContext::new(), event, value.into());
+            let value = StoredRecord::encode(&row, None, &state.encode());
+            let write = |space, value| RowWrite { space, row: row.clone(), value: Some(value) };
+            let both = vec![write(Keyspace::Data, value.clone()), write(Keyspace::Digests, digest)];
+            runtime
+                .block_on(disk.write(both, AckLevel::Durable).done())
+                .expect("disk I/O succeeds");
             expected.insert(row, value);
         }
         if closed {
@@ -104,120 +111,128 @@ impl Image {
             writer.join().expect("no panic");
             drop(disk);
             drop(store);
-            put_into_tables(&live.path().join("store"));
-            copy(live.path(), folder.path());
+            flush_to_tables(&live.path().join("store"));
+            copy(live.path(), dir.path());
         } else {
-            copy(live.path(), folder.path());
+            copy(live.path(), dir.path());
             // The copy of the log's keys is not synced with the commits.
-            fs::write(folder.path().join("store/keys-0000000001"), b"").expect("ours");
+            fs::write(dir.path().join("store/keys-0000000001"), b"")
+                .expect("test file I/O succeeds");
         }
-        Image { folder, expected }
+        Image { dir, expected }
     }
 
-    /// The files below the store whose path contains this word, in order, with their lengths.
-    pub fn files(&self, word: &str) -> Vec<(PathBuf, u64)> {
+    /// Returns the store's files whose path contains `pattern`, sorted, with their lengths.
+    pub fn files(&self, pattern: &str) -> Vec<(PathBuf, u64)> {
         let mut files = Vec::new();
-        collect(&self.folder.path().join("store"), &mut files);
+        collect(&self.dir.path().join("store"), &mut files);
         files.sort();
         let relative =
-            |path: &Path| path.strip_prefix(self.folder.path()).expect("below").to_owned();
+            |path: &Path| path.strip_prefix(self.dir.path()).expect("within the limit").to_owned();
         let files = files.into_iter().map(|path| (relative(&path), length(&path)));
         files
-            .filter(|(path, length)| path.to_string_lossy().contains(word) && *length > 0)
+            .filter(|(path, length)| path.to_string_lossy().contains(pattern) && *length > 0)
             .collect()
     }
 
     /// The bytes of a file.
     pub fn bytes(&self, file: &Path) -> Vec<u8> {
-        fs::read(self.folder.path().join(file)).expect("ours")
+        fs::read(self.dir.path().join(file)).expect("test file I/O succeeds")
     }
 
-    /// What comes of a store that has these bytes in the place of this file.
-    pub fn with(&self, file: &Path, bytes: &[u8]) -> Led {
+    /// Returns the outcome of opening a copy of the store in which `file` is replaced by `bytes`.
+    pub fn open_with(&self, file: &Path, bytes: &[u8]) -> OpenOutcome {
         let copied = scratch();
-        copy(self.folder.path(), copied.path());
-        fs::write(copied.path().join(file), bytes).expect("ours");
-        // a debug build of the engine panics where a release build goes on; either way the node would not serve
-        catch_unwind(AssertUnwindSafe(|| self.open(copied.path()))).unwrap_or(Led::EngineRefuses)
+        copy(self.dir.path(), copied.path());
+        fs::write(copied.path().join(file), bytes).expect("test file I/O succeeds");
+        // A debug build of the engine panics where a release build continues. In either case the
+        // node would not serve.
+        catch_unwind(AssertUnwindSafe(|| self.open(copied.path())))
+            .unwrap_or(OpenOutcome::EngineRefuses)
     }
 
-    fn open(&self, folder: &Path) -> Led {
-        let Ok(store) = EngineStore::open(&folder.join("store")) else { return Led::EngineRefuses };
+    fn open(&self, dir: &Path) -> OpenOutcome {
+        let Ok(store) = EngineStore::open(&dir.join("store")) else {
+            return OpenOutcome::EngineRefuses;
+        };
         let store = Arc::new(store);
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         let _entered = runtime.enter();
         let Ok((disk, _writer)) =
-            Disk::on_task(store.clone(), std::time::Duration::ZERO, Some(mark(folder)))
+            CommitQueue::on_task(store.clone(), std::time::Duration::ZERO, Some(mark(dir)))
         else {
-            return Led::RecordNoticed; // the row with the commit's number, as every row, has a checksum
+            return OpenOutcome::CorruptionDetected; // Like every row, the commit number's row has a checksum.
         };
         if disk.lost().is_some() {
-            return Led::LossNoticed;
+            return OpenOutcome::LossDetected;
         }
-        let mut led = Led::Whole;
+        let mut outcome = OpenOutcome::Intact;
         for (row, value) in &self.expected {
-            let found = match store.read(Space::Data, row) {
+            let found = match store.read(Keyspace::Data, row) {
                 Ok(found) => found,
-                Err(ReadError::Damaged(_)) if led == Led::Whole => {
-                    led = Led::OneRowDamaged;
+                Err(StoreReadError::Damaged(_)) if outcome == OpenOutcome::Intact => {
+                    outcome = OpenOutcome::OneRowDamaged;
                     continue;
                 }
-                Err(_) => return Led::EngineRefuses,
+                Err(_) => return OpenOutcome::EngineRefuses,
             };
-            let Ok(digest) = store.get(Space::Digests, row) else { return Led::EngineRefuses };
-            led = led.max(match found {
-                Some(found) if found == *value => Led::Whole,
-                Some(found) if Record::decode(row, &found).is_err() => Led::RecordNoticed,
-                None if digest.is_some() => Led::RecordNoticed,
-                // an old version is noticed if its digest is not as old
+            let Ok(digest) = store.get(Keyspace::Digests, row) else {
+                return OpenOutcome::EngineRefuses;
+            };
+            outcome = outcome.max(match found {
+                Some(found) if found == *value => OpenOutcome::Intact,
+                Some(found) if StoredRecord::decode(row, &found).is_err() => {
+                    OpenOutcome::CorruptionDetected
+                }
+                None if digest.is_some() => OpenOutcome::CorruptionDetected,
+                // A stale version is detected if its digest is newer.
                 Some(found) => {
-                    let state = Record::decode(row, &found).expect("decoded").state;
+                    let state = StoredRecord::decode(row, &found).expect("decoded").state;
                     let (_, value) = state.values().next().expect("a value was put");
                     let fits = digest.is_some_and(|digest| value.starts_with(&digest));
-                    if fits { Led::Silent } else { Led::RecordNoticed }
+                    if fits { OpenOutcome::SilentLoss } else { OpenOutcome::CorruptionDetected }
                 }
-                None => Led::Silent,
+                None => OpenOutcome::SilentLoss,
             });
         }
-        led
+        outcome
     }
 }
 
-fn mark(folder: &Path) -> DurableMark {
+fn mark(dir: &Path) -> DurableMark {
     let mut options = fs::OpenOptions::new();
-    let file =
-        options.read(true).write(true).create(true).truncate(false).open(folder.join("mark"));
+    let file = options.read(true).write(true).create(true).truncate(false).open(dir.join("mark"));
     DurableMark::in_file(file.expect("a file"))
 }
 
 fn length(path: &Path) -> u64 {
-    fs::metadata(path).expect("there").len()
+    fs::metadata(path).expect("the file exists").len()
 }
 
-fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("a folder") {
+fn collect(dir: &Path, files: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("readable").path();
         if path.is_dir() { collect(&path, files) } else { files.push(path) }
     }
 }
 
 fn copy(from: &Path, to: &Path) {
-    for entry in fs::read_dir(from).expect("a folder") {
+    for entry in fs::read_dir(from).expect("a directory") {
         let entry = entry.expect("readable");
         let to = to.join(entry.file_name());
         if entry.path().is_dir() {
-            fs::create_dir_all(&to).expect("ours");
+            fs::create_dir_all(&to).expect("test file I/O succeeds");
             copy(&entry.path(), &to);
         } else {
-            fs::copy(entry.path(), to).expect("ours");
+            fs::copy(entry.path(), to).expect("test file I/O succeeds");
         }
     }
 }
 
-/// Prints how often each kind of damage led to what.
-pub fn table(title: &str, led: &BTreeMap<(String, Led), usize>) {
+/// Prints the number of times each kind of corruption led to each outcome.
+pub fn print_outcomes(title: &str, outcomes: &BTreeMap<(String, OpenOutcome), usize>) {
     println!("\n{title}");
-    for ((damage, led), count) in led {
-        println!("  {damage:<40} {count:>5} x  {led}");
+    for ((damage, outcome), count) in outcomes {
+        println!("  {damage:<40} {count:>5} x  {outcome}");
     }
 }

@@ -1,15 +1,15 @@
-//! Damage to what lies at rest: the manifest, tables, and values that lie apart from them.
+//! Corruption of data at rest: the manifest, SSTables and the value log.
 
 use std::collections::BTreeMap;
 
-use crate::engine::image::{Image, Led, table};
+use crate::engine::image::{Image, OpenOutcome, print_outcomes};
 
-/// Bits turned over all over the tables and the values of a store that was closed in order, and then opened and read.
+/// Flips bits throughout the files of a cleanly closed store, then opens and reads it.
 #[test]
 fn flipped_bit_at_rest_costs_at_most_one_row() {
     const BITS_PER_FILE: usize = 30;
-    let image = Image::of(600, 500, 40 << 10, true);
-    let mut led: BTreeMap<(String, Led), usize> = BTreeMap::new();
+    let image = Image::create(600, 500, 40 << 10, true);
+    let mut outcomes: BTreeMap<(String, OpenOutcome), usize> = BTreeMap::new();
     let files = image.files("store");
     for kind in ["manifest", "table-", "index-", "log-"] {
         let is_there = files.iter().any(|(path, _)| path.to_string_lossy().contains(kind));
@@ -19,15 +19,15 @@ fn flipped_bit_at_rest_costs_at_most_one_row() {
         let bytes = image.bytes(&file);
         for number in 0..BITS_PER_FILE.min(bytes.len()) {
             let mut damaged = bytes.clone();
-            // spread over the file, the two ends included
+            // Spread the positions over the file, including both ends.
             let at = number * (bytes.len() - 1) / (BITS_PER_FILE - 1).max(1);
             damaged[at] ^= 1 << (number % 8);
-            let came = image.with(&file, &damaged);
+            let outcome = image.open_with(&file, &damaged);
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let kind = format!("{name} ({} KiB)", length / 1024);
-            *led.entry((kind, came)).or_default() += 1;
-            assert!(came <= Led::OneRowDamaged, "{} at {at}: {came}", file.display());
+            *outcomes.entry((kind, outcome)).or_default() += 1;
+            assert!(outcome <= OpenOutcome::OneRowDamaged, "{} at {at}: {outcome}", file.display());
         }
     }
-    table("one bit at rest", &led);
+    print_outcomes("one flipped bit at rest", &outcomes);
 }

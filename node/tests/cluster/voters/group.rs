@@ -1,4 +1,5 @@
-//! Nodes n1 to nN whose ring is decided by the real membership log, over a network in memory and on virtual time.
+//! A cluster of nodes n1 to nN that uses the real membership log, in virtual time over an in-memory
+//! network.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,62 +8,65 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::{Reading, Secret};
+use atoll_antientropy::{ClusterSecret, ReadValue};
 use atoll_node::{
-    HintLimits, LogStanding, MembershipLog as _, Node, NotProposed, Parts, Past, SCRUB_PERIOD,
-    SimulatedClock,
-    membership::raft::{CannotRecover, RaftLog, recover},
-    storage::{commit::Disk, mark::DurableMark, memory::MemoryStore},
+    DiskHistory, HintLimits, LogStatus, MembershipLog as _, MembershipProposeError, Node,
+    NodeParts, SCRUB_PERIOD, SimulatedClock,
+    membership::raft::{RaftLog, RecoverError, recover},
+    storage::{commit::CommitQueue, mark::DurableMark, memory::MemoryStore},
 };
 use atoll_ring::{
-    ClusterId, Command, Epoch, Member, MemberState, NodeId, Partitions, QuorumRequest, View,
+    ClusterId, Epoch, Member, MemberState, MembershipCommand, NodeId, Partitions, QuorumRequest,
+    View,
 };
 use atoll_transport::memory::Network;
 use atoll_wire::{
-    BucketId, Envelope, ErrorCode, Failure, Get, Lane, Propose, Proposed, Repair, Reply, Request,
-    Role, Write,
+    BucketId, Channel, Envelope, ErrorCode, Failure, GetRequest, ProposeReply, ProposeRequest,
+    ReadRepairMode, Reply, Request, Role, WriteRequest,
 };
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-/// Who we are on the network. No node has this number.
+/// The client's ID on the network, which no node uses.
 const CLIENT: NodeId = NodeId(99);
 
-/// How long a disk takes for a sync, unless a test wants it slower.
+/// The default duration of a disk sync.
 const SYNC: Duration = Duration::from_millis(2);
 
-pub struct Group {
+pub struct RaftGroup {
     pub network: Arc<Network>,
     sync: Duration,
     first: Arc<View>,
     stores: BTreeMap<NodeId, Arc<MemoryStore>>,
     marks: BTreeMap<NodeId, DurableMark>,
-    /// Nodes that have run, and have not been emptied since.
+    /// Nodes that have run and have not been wiped since.
     used: BTreeSet<NodeId>,
-    emptied: BTreeSet<NodeId>,
-    running: BTreeMap<NodeId, Running>,
+    wiped: BTreeSet<NodeId>,
+    running: BTreeMap<NodeId, RunningVoter>,
     starts: u64,
-    /// For nodes that start from now on.
+    /// Applies to nodes that are started afterwards.
     pub unverified_start: atoll_node::UnverifiedStart,
 }
 
-struct Running {
+struct RunningVoter {
     node: Arc<Node>,
     log: Arc<RaftLog>,
     writer: JoinHandle<()>,
 }
 
-impl Group {
-    /// So many nodes, all started.
-    pub async fn start(nodes: u32) -> Group {
-        Group::start_on(nodes, SYNC).await
+impl RaftGroup {
+    /// Starts the given number of nodes.
+    pub async fn start(nodes: u32) -> RaftGroup {
+        RaftGroup::start_on(nodes, SYNC).await
     }
 
-    /// The same on disks that take this long for a sync.
-    pub async fn start_on(nodes: u32, sync: Duration) -> Group {
-        let address = |id: u32| SocketAddr::from(([127, 0, 0, 1], u16::try_from(id).expect("few")));
+    /// Like `start`, with the given duration for disk syncs.
+    pub async fn start_on(nodes: u32, sync: Duration) -> RaftGroup {
+        let address = |id: u32| {
+            SocketAddr::from(([127, 0, 0, 1], u16::try_from(id).expect("the number is small")))
+        };
         let members = (1..=nodes).map(|id| Member {
             id: NodeId(id),
             incarnation: 0,
@@ -72,17 +76,17 @@ impl Group {
             state: MemberState::Active,
         });
         let partitions = Partitions::new(64).expect("a power of two");
-        let copies = u8::try_from(nodes.min(3)).expect("few");
+        let copies = u8::try_from(nodes.min(3)).expect("the number is small");
         let (view, _) =
-            View::create(CLUSTER, partitions, copies, members.collect()).expect("a good view");
-        let mut group = Group {
+            View::create(CLUSTER, partitions, copies, members.collect()).expect("a valid view");
+        let mut group = RaftGroup {
             network: Network::new(),
             sync,
             first: Arc::new(view),
             stores: BTreeMap::new(),
             marks: BTreeMap::new(),
             used: BTreeSet::new(),
-            emptied: BTreeSet::new(),
+            wiped: BTreeSet::new(),
             running: BTreeMap::new(),
             starts: 0,
             unverified_start: atoll_node::UnverifiedStart::Serve,
@@ -95,94 +99,101 @@ impl Group {
         group
     }
 
-    /// Starts a node on whatever its disk holds, and waits until it serves.
+    /// Starts a node from its current disk contents and waits until it serves.
     pub async fn boot(&mut self, id: NodeId) {
-        let node = self.begin(id).await;
-        node.rise().await.expect("memory does not fail");
+        let node = self.start_node(id).await;
+        node.start_serving().await.expect("the in-memory store does not fail");
     }
 
-    /// Starts a node. Returns at once.
-    pub async fn begin(&mut self, id: NodeId) -> Arc<Node> {
-        let (disk, writer) =
-            Disk::on_task(self.stores[&id].clone(), self.sync, Some(self.marks[&id].clone()))
-                .expect("memory does not fail");
+    /// Starts a node without waiting for it to serve.
+    pub async fn start_node(&mut self, id: NodeId) -> Arc<Node> {
+        let (disk, writer) = CommitQueue::on_task(
+            self.stores[&id].clone(),
+            self.sync,
+            Some(self.marks[&id].clone()),
+        )
+        .expect("the in-memory store does not fail");
         let disk = Arc::new(disk);
         let log = Arc::new(RaftLog::new(disk.clone()));
-        let past = match (self.emptied.remove(&id), self.used.insert(id)) {
-            (true, _) => Past::Lost("the data directory is empty".into()),
-            (false, true) => Past::None,
-            (false, false) => Past::Whole,
+        let history = match (self.wiped.remove(&id), self.used.insert(id)) {
+            (true, _) => DiskHistory::Lost("the data directory is empty".into()),
+            (false, true) => DiskHistory::None,
+            (false, false) => DiskHistory::Intact,
         };
         self.starts += 1;
-        let parts = Parts {
+        let parts = NodeParts {
             id,
             view: self.stored_view(id).map_or_else(|| self.first.clone(), Arc::new),
-            secret: Secret([3; 32]),
+            secret: ClusterSecret([3; 32]),
             transport: self.network.port(id),
             log: log.clone(),
             disk,
             clock: Arc::new(SimulatedClock::starting_at(1_000_000)),
-            past,
+            disk_history: history,
             start_id: self.starts << 32,
             hint_limits: HintLimits::default(),
-            collection_period: None,
+            gc_period: None,
             scrub_period: SCRUB_PERIOD,
             recovery_delay: atoll_node::RECOVERY_DELAY,
             unverified_start: self.unverified_start,
             clock_bound: atoll_node::CLOCK_BOUND,
             certificate: Arc::default(),
         };
-        let node = Node::start(parts).await.expect("memory does not fail");
+        let node = Node::start(parts).await.expect("the in-memory store does not fail");
         self.network.plug(node.clone());
-        self.running.insert(id, Running { node: node.clone(), log, writer });
+        self.running.insert(id, RunningVoter { node: node.clone(), log, writer });
         node
     }
 
     fn stored_view(&self, id: NodeId) -> Option<View> {
-        use atoll_node::storage::{Space, Store as _, meta, rows};
-        let sealed = self.stores[&id].get(Space::Meta, rows::VIEW).expect("memory")?;
+        use atoll_node::storage::{Keyspace, Store as _, meta, rows};
+        let sealed = self.stores[&id]
+            .get(Keyspace::Meta, rows::VIEW)
+            .expect("the in-memory store does not fail")?;
         let bytes = meta::open(rows::VIEW, &sealed).expect("not damaged");
         Some(postcard::from_bytes(&bytes).expect("a view"))
     }
 
-    /// Power loss.
+    /// Simulates a power loss.
     pub async fn crash(&mut self, id: NodeId) {
         self.network.unplug(id);
-        if let Some(Running { node, log, writer }) = self.running.remove(&id) {
+        if let Some(RunningVoter { node, log, writer }) = self.running.remove(&id) {
             node.halt();
             writer.abort();
-            log.close().await; // its tasks are not the node's; the disk is gone, so it writes nothing more
+            // The log's tasks are separate from the node's. The writer is stopped, so nothing more
+            // is written.
+            log.close().await;
         }
         self.stores[&id].crash(0);
     }
 
-    /// Cuts a node's power and puts its disk back to a copy, without a trace.
+    /// Simulates a power loss and an undetectable rollback of the disk to `copy`.
     pub async fn roll_back(&mut self, id: NodeId, copy: MemoryStore) {
         self.crash(id).await;
         self.stores.insert(id, Arc::new(copy));
         self.marks.insert(id, DurableMark::in_memory());
     }
 
-    /// Power loss, and an empty disk in the place of the old one.
+    /// Simulates a power loss and replaces the disk with an empty one.
     pub async fn wipe(&mut self, id: NodeId) {
         self.crash(id).await;
         self.stores.insert(id, Arc::new(MemoryStore::new()));
         self.marks.insert(id, DurableMark::in_memory());
-        self.emptied.insert(id);
+        self.wiped.insert(id);
     }
 
-    /// As `atoll cluster recover` does, on a node that does not run.
-    pub async fn recover(&self, id: NodeId, cluster: ClusterId) -> Result<Epoch, CannotRecover> {
+    /// Performs `atoll cluster recover` on a stopped node.
+    pub async fn recover(&self, id: NodeId, cluster: ClusterId) -> Result<Epoch, RecoverError> {
         let (disk, writer) =
-            Disk::on_task(self.stores[&id].clone(), SYNC, Some(self.marks[&id].clone()))
-                .expect("memory does not fail");
+            CommitQueue::on_task(self.stores[&id].clone(), SYNC, Some(self.marks[&id].clone()))
+                .expect("the in-memory store does not fail");
         let recovered = recover(&disk, cluster, id, 5).await;
         disk.close();
-        writer.await.expect("it ends");
+        writer.await.expect("the task completes");
         recovered
     }
 
-    /// Nothing passes between this node and the others; clients still reach it.
+    /// Cuts all links between this node and the others. Clients can still reach it.
     pub fn isolate(&self, id: NodeId) {
         for other in self.stores.keys() {
             self.network.cut(id, *other);
@@ -202,8 +213,8 @@ impl Group {
         &self.stores[&id]
     }
 
-    pub fn standing(&self, id: NodeId) -> LogStanding {
-        self.log(id).standing()
+    pub fn log_status(&self, id: NodeId) -> LogStatus {
+        self.log(id).status()
     }
 
     pub fn epoch(&self, id: NodeId) -> u64 {
@@ -214,26 +225,30 @@ impl Group {
         self.running.keys().copied().collect()
     }
 
-    /// The node that leads, when one does and has a majority.
+    /// Waits for a leader with a majority and returns it.
     pub async fn leader(&self) -> NodeId {
-        self.until("somebody leads", |group| {
-            group.up().into_iter().find(|id| group.standing(*id).leads)
+        self.until("a leader is elected", |group| {
+            group.up().into_iter().find(|id| group.log_status(*id).is_leader)
         })
         .await
     }
 
-    /// Waits until there is such a thing.
-    pub async fn until<T>(&self, what: &str, mut there: impl FnMut(&Group) -> Option<T>) -> T {
+    /// Waits until `condition` returns a value.
+    pub async fn until<T>(
+        &self,
+        description: &str,
+        mut condition: impl FnMut(&RaftGroup) -> Option<T>,
+    ) -> T {
         for _ in 0..1200 {
-            if let Some(found) = there(self) {
+            if let Some(found) = condition(self) {
                 return found;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        panic!("in a minute it did not happen that {what}");
+        panic!("timed out after one minute waiting until {description}");
     }
 
-    /// Waits until all that run have this epoch.
+    /// Waits until all running nodes have this epoch.
     pub async fn until_epoch(&self, epoch: Epoch) {
         self.until(&format!("all have epoch {epoch}"), |group| {
             group.up().iter().all(|id| group.epoch(*id) >= epoch.0).then_some(())
@@ -241,62 +256,72 @@ impl Group {
         .await;
     }
 
-    /// Proposes at one node, and nowhere else.
-    pub async fn propose_at(&self, id: NodeId, command: Command) -> Result<Epoch, NotProposed> {
+    /// Proposes a command at one node without retrying elsewhere.
+    pub async fn propose_at(
+        &self,
+        id: NodeId,
+        command: MembershipCommand,
+    ) -> Result<Epoch, MembershipProposeError> {
         self.log(id).propose(command).await
     }
 
-    /// Proposes as an operator does: to this one, and then to the others until one leads.
-    pub async fn ask(&self, id: NodeId, command: &Command) -> Result<Epoch, Failure> {
+    /// Proposes a command as an operator would: first to this node, then to the others until one is
+    /// the leader.
+    pub async fn propose(&self, id: NodeId, command: &MembershipCommand) -> Result<Epoch, Failure> {
         let command: Bytes = postcard::to_stdvec(command).expect("plain data").into();
         let others = self.up().into_iter().filter(|other| *other != id);
-        let mut heard = None;
-        for asked in [id].into_iter().chain(others) {
-            let request = Request::Propose(Propose { command: command.clone() });
-            match self.call(asked, Role::Operator, request).await {
-                Reply::Proposed(Proposed { epoch }) => return Ok(Epoch(epoch)),
+        let mut last_failure = None;
+        for target in [id].into_iter().chain(others) {
+            let request = Request::Propose(ProposeRequest { command: command.clone() });
+            match self.call(target, Role::Operator, request).await {
+                Reply::Proposed(ProposeReply { epoch }) => return Ok(Epoch(epoch)),
                 Reply::Failed(failure) if failure.code == ErrorCode::RingFrozen => {
-                    heard = Some(*failure);
+                    last_failure = Some(*failure);
                 }
                 Reply::Failed(failure) => return Err(*failure),
-                other => panic!("no answer to a proposal: {other:?}"),
+                other => panic!("unexpected reply to a proposal: {other:?}"),
             }
         }
-        Err(heard.expect("one was asked"))
+        Err(last_failure.expect("at least one node was tried"))
     }
 
     /// Stores a value on one owner, and reads it from one.
     pub async fn put_and_get(&self, id: NodeId, key: &'static str) -> Result<(), Failure> {
-        let one = Some(atoll_ring::Level::Count(1));
+        let one = Some(atoll_ring::ConsistencyLevel::Count(1));
         let quorum =
             QuorumRequest { w: one, r: one, sloppy: Some(true), ..QuorumRequest::default() };
         let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::from_static(b"value"));
-        let put = Request::Write(Write::put(key.clone(), quorum, value));
+        let put = Request::Write(WriteRequest::put(key.clone(), quorum, value));
         if let Reply::Failed(failure) = self.call(id, Role::Client, put).await {
             return Err(*failure);
         }
-        let get = Request::Get(Get {
+        let get = Request::Get(GetRequest {
             key,
             session: None,
             quorum,
-            repair: Repair::None,
+            repair: ReadRepairMode::None,
             newer_than: None,
         });
         match self.call(id, Role::Client, get).await {
             Reply::Found(found) => {
-                let reading = Reading::decode(&found.reading).expect("a reading");
-                assert!(!reading.is_nothing());
+                let reading = ReadValue::decode(&found.reading).expect("a reading");
+                assert!(!reading.is_absent());
                 Ok(())
             }
             Reply::Failed(failure) => Err(*failure),
-            other => panic!("no answer to a get: {other:?}"),
+            other => panic!("unexpected reply to a get: {other:?}"),
         }
     }
 
     /// Proposes with the certificate of a node.
-    pub async fn ask_as_node(&self, from: NodeId, id: NodeId, command: &Command) -> Reply {
+    pub async fn propose_as_node(
+        &self,
+        from: NodeId,
+        id: NodeId,
+        command: &MembershipCommand,
+    ) -> Reply {
         let command = postcard::to_stdvec(command).expect("plain data").into();
-        self.call_from(from, id, Role::Node, Request::Propose(Propose { command })).await
+        self.call_from(from, id, Role::Node, Request::Propose(ProposeRequest { command })).await
     }
 
     async fn call(&self, id: NodeId, role: Role, request: Request) -> Reply {
@@ -306,36 +331,36 @@ impl Group {
     async fn call_from(&self, from: NodeId, id: NodeId, role: Role, request: Request) -> Reply {
         let envelope = Envelope {
             epoch: Epoch(0),
-            left_ms: 20_000,
+            remaining_ms: 20_000,
             operation: u128::from(role != Role::Node),
             bucket: BucketId::default_bucket(self.first.bucket_n()),
             trace: false,
             role,
         };
-        let call = self.network.port(from).call(id, Lane::Control, envelope, request);
+        let call = self.network.port(from).call(id, Channel::Control, envelope, request);
         let answered = tokio::time::timeout(Duration::from_secs(30), call).await;
-        answered.expect("an answer in time").expect("the node is there").1
+        answered.expect("an answer in time").expect("the node is up").1
     }
 }
 
-/// An invitation: a change of the ring that moves nothing.
-pub fn invite(number: u8) -> Command {
+/// Returns an invitation, a ring change that moves no data.
+pub fn invite(number: u8) -> MembershipCommand {
     let node = NodeId(100 + u32::from(number));
-    Command::Invite { invitation: [number; 16], node, expires_ms: u64::MAX }
+    MembershipCommand::Invite { invitation: [number; 16], node, expires_ms: u64::MAX }
 }
 
-impl Group {
-    /// Proposes until it is taken; nobody else proposes it.
-    pub async fn until_taken(&self, id: NodeId, command: &Command) -> Epoch {
+impl RaftGroup {
+    /// Proposes a command until it is accepted. No other caller may propose the same command.
+    pub async fn propose_until_accepted(&self, id: NodeId, command: &MembershipCommand) -> Epoch {
         for _ in 0..100 {
-            match self.ask(id, command).await {
+            match self.propose(id, command).await {
                 Ok(epoch) => return epoch,
                 Err(failure) => {
-                    assert_eq!(failure.effect, atoll_wire::Effect::NotApplied, "{failure:?}");
+                    assert_eq!(failure.effect, atoll_wire::WriteEffect::NotApplied, "{failure:?}");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }
         }
-        panic!("never taken");
+        panic!("the command was never accepted");
     }
 }

@@ -1,7 +1,7 @@
-//! Crowds: handshakes that are never finished, connections that are never used, connections that come and go.
+//! Flood tests: incomplete handshakes, idle connections and connection churn.
 //!
-//! The crowd stands at 127.0.0.2 and good clients mostly at 127.0.0.1. Each test lets good ones in while the crowd is at
-//! its worst, and looks at how many connections QUIC holds then.
+//! The flood comes from 127.0.0.2, and legitimate clients mostly from 127.0.0.1. Each test connects
+//! legitimate clients at the peak of the flood and checks the number of open QUIC connections.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -12,104 +12,109 @@ use std::{
 };
 
 use atoll_transport::{
-    Expect, Link, Quic,
-    admission::{CONNECTIONS_PER_USER_MAX, HANDSHAKES_PER_ADDRESS_MAX, UNPROVEN_HANDSHAKES_MAX},
+    ExpectedPeer, Link, Quic,
+    admission::{CONNECTIONS_PER_USER_MAX, HANDSHAKES_PER_ADDRESS_MAX, UNVALIDATED_HANDSHAKES_MAX},
 };
-use atoll_wire::{Lane, Role};
+use atoll_wire::{Channel, Role};
 use tokio::net::UdpSocket;
 
 use crate::{
-    house::{Papers, Server, envelope, link, of_kind, serve, still_served, until, within},
     raw,
+    support::{
+        TestPki, TestServer, assert_responsive, envelope, link, sample_request, serve, wait_until,
+        with_timeout,
+    },
 };
 
-/// First packets from an address that never answers, two thousand of them, each of another connection. From the
-/// thirty-third on a stranger is asked to prove its address, and nothing is kept for it until it does.
+/// Sends the initial packets of 2000 connections from an address that never responds. From the
+/// 33rd, the server requires address validation and keeps no state until it succeeds.
 #[tokio::test]
-async fn first_packets_of_nobody_are_not_kept() {
-    let papers = Papers::new();
-    let server = serve(&papers, 1);
-    let neighbour = link(&papers, &server).await;
+async fn initial_packet_flood_allocates_no_state() {
+    let pki = TestPki::new();
+    let server = serve(&pki, 1);
+    let healthy_link = link(&pki, &server).await;
     let before = server.quic.open_connections();
-    let packets = first_packets(&papers, 2000).await;
-    let nobody = UdpSocket::bind((CROWD, 0)).await.unwrap();
+    let packets = first_packets(&pki, 2000).await;
+    let spoofer = UdpSocket::bind((FLOOD_ADDRESS, 0)).await.unwrap();
     for (number, packet) in packets.iter().enumerate() {
-        nobody.send_to(packet, server.address).await.unwrap();
+        spoofer.send_to(packet, server.address).await.unwrap();
         if number % 50 == 0 {
-            still_served(&neighbour).await;
+            assert_responsive(&healthy_link).await;
         }
         if number % 400 == 0 {
-            good_visit(&papers, &server, Ipv4Addr::LOCALHOST).await;
+            connect_and_get(&pki, &server, Ipv4Addr::LOCALHOST).await;
         }
-        // those that wait, those that were given up and leave, and the good visitor
-        let most = before + 2 * UNPROVEN_HANDSHAKES_MAX + 2;
-        assert!(server.quic.open_connections() <= most, "{}", server.quic.open_connections());
+        // Pending handshakes, draining handshakes and the legitimate client.
+        let limit = before + 2 * UNVALIDATED_HANDSHAKES_MAX + 2;
+        assert!(server.quic.open_connections() <= limit, "{}", server.quic.open_connections());
     }
-    good_visit(&papers, &server, CROWD).await;
-    still_served(&neighbour).await;
+    connect_and_get(&pki, &server, FLOOD_ADDRESS).await;
+    assert_responsive(&healthy_link).await;
 }
 
-/// The same from somebody who proves the address and goes no further. An address has so many unfinished handshakes; the
-/// next one takes the place of the oldest, so also an honest client at the very same address gets in.
+/// The attacker validates its address but never completes a handshake. New handshakes evict the
+/// oldest ones of that address, so even a legitimate client at the same address can connect.
 #[tokio::test]
-async fn handshakes_that_are_never_finished_make_room() {
-    let papers = Papers::new();
-    let server = serve(&papers, 1);
-    let neighbour = link(&papers, &server).await;
-    let (crowd, proven) = half_way(server.address).await;
-    papers.user(&[Role::Client]);
-    let endpoint = raw::client(&papers, Some("user"), atoll_wire::ALPN);
-    let mut begun = Vec::new();
+async fn incomplete_handshakes_are_evicted_for_new_clients() {
+    let pki = TestPki::new();
+    let server = serve(&pki, 1);
+    let healthy_link = link(&pki, &server).await;
+    let (proxy, validated) = retry_only_proxy(server.address).await;
+    pki.user(&[Role::Client]);
+    let endpoint = raw::client(&pki, Some("user"), atoll_wire::ALPN);
+    let mut connecting = Vec::new();
     for number in 0..5 * HANDSHAKES_PER_ADDRESS_MAX {
-        begun.push(endpoint.connect(crowd, "node.atoll").unwrap());
+        connecting.push(endpoint.connect(proxy, "node.atoll").unwrap());
         if number % 20 == 0 {
-            still_served(&neighbour).await;
+            assert_responsive(&healthy_link).await;
         }
         if number % 80 == 0 {
-            good_visit(&papers, &server, Ipv4Addr::LOCALHOST).await;
+            connect_and_get(&pki, &server, Ipv4Addr::LOCALHOST).await;
         }
     }
-    until("the crowd has proven its address", || {
-        proven.load(Ordering::SeqCst) > 2 * HANDSHAKES_PER_ADDRESS_MAX
+    wait_until("the attacker has validated its address", || {
+        validated.load(Ordering::SeqCst) > 2 * HANDSHAKES_PER_ADDRESS_MAX
     })
     .await;
-    good_visit(&papers, &server, CROWD).await;
-    good_visit(&papers, &server, Ipv4Addr::LOCALHOST).await;
-    still_served(&neighbour).await;
-    // whoever was pushed out leaves QUIC's own table some round trips later
-    until("no more than the share of an address is left", || {
+    connect_and_get(&pki, &server, FLOOD_ADDRESS).await;
+    connect_and_get(&pki, &server, Ipv4Addr::LOCALHOST).await;
+    assert_responsive(&healthy_link).await;
+    // Evicted handshakes leave the QUIC endpoint a few round trips later.
+    wait_until("the connections are within the per-address limit", || {
         server.quic.open_connections() <= HANDSHAKES_PER_ADDRESS_MAX + 4
     })
     .await;
 }
 
-/// One user could take all connections, and hold them for ever by doing nothing. Now each has a share, however many certificates
-/// it has; the next connection is told so, others are served, and who leaves makes room.
+/// Regression test: one user could hold all connections by leaving them idle. Each user now has a
+/// limit across all their certificates. Excess connections are rejected with a reason, other users
+/// are served, and closing a connection frees its permit.
 #[tokio::test]
-async fn slow_idle_connections_of_one_user_have_a_share() {
-    let papers = Papers::new();
-    let server = serve(&papers, 1);
-    let neighbour = link(&papers, &server).await;
-    let shared = papers.user(&[Role::Client]);
-    let quic = Quic::bind((CROWD, 0).into(), &shared).unwrap();
-    let dial = || within(quic.dial(server.address, Expect::AnyNode, Role::Client, None));
+async fn slow_idle_connections_are_limited_per_user() {
+    let pki = TestPki::new();
+    let server = serve(&pki, 1);
+    let healthy_link = link(&pki, &server).await;
+    let shared = pki.user(&[Role::Client]);
+    let quic = Quic::bind((FLOOD_ADDRESS, 0).into(), &shared).unwrap();
+    let dial =
+        || with_timeout(quic.dial(server.address, ExpectedPeer::AnyNode, Role::Client, None));
     let mut idle = Vec::new();
     for number in 0..CONNECTIONS_PER_USER_MAX {
         idle.push(dial().await.unwrap());
         if number % 100 == 0 {
-            still_served(&neighbour).await;
+            assert_responsive(&healthy_link).await;
         }
     }
     for _ in 0..3 {
-        let refused = dial().await.err().expect("over its share").to_string();
+        let refused = dial().await.err().expect("over the limit").to_string();
         assert!(refused.contains("too many connections of this user"), "{refused}");
-        good_visit(&papers, &server, CROWD).await;
-        still_served(&neighbour).await;
+        connect_and_get(&pki, &server, FLOOD_ADDRESS).await;
+        assert_responsive(&healthy_link).await;
     }
-    assert!(idle.iter().all(Link::is_open), "who is in stays in");
+    assert!(idle.iter().all(Link::is_open), "admitted connections stay open");
     idle.pop();
     let late = loop {
-        // the goodbye is on its way
+        // The close frame may still be in transit.
         match dial().await {
             Ok(link) => break link,
             Err(error) => assert!(error.to_string().contains("too many"), "{error}"),
@@ -118,85 +123,86 @@ async fn slow_idle_connections_of_one_user_have_a_share() {
     assert!(late.is_open());
 }
 
-/// Connections that come and go leave nothing.
 #[tokio::test]
-async fn coming_and_going_leaves_nothing() {
-    let papers = Papers::new();
-    let server = serve(&papers, 1);
-    let neighbour = link(&papers, &server).await;
-    papers.node(2);
-    let endpoint = raw::client(&papers, Some("n2"), atoll_wire::ALPN);
+async fn connection_churn_leaks_no_connections() {
+    let pki = TestPki::new();
+    let server = serve(&pki, 1);
+    let healthy_link = link(&pki, &server).await;
+    pki.node(2);
+    let endpoint = raw::client(&pki, Some("n2"), atoll_wire::ALPN);
     let before = server.quic.open_connections();
     for number in 0..300u32 {
         let connection =
-            within(endpoint.connect(server.address, "node.atoll").unwrap()).await.unwrap();
+            with_timeout(endpoint.connect(server.address, "node.atoll").unwrap()).await.unwrap();
         match number % 4 {
             0 => connection.close(0u32.into(), b"bye"),
-            1 => drop(within(raw::Lane::greet(&connection, Lane::Request)).await),
+            1 => drop(
+                with_timeout(raw::RawChannel::open_with_hello(&connection, Channel::Request)).await,
+            ),
             2 => drop(connection.open_uni().await.unwrap().write_all(&[1; 100]).await),
             _ => {}
         }
         if number % 20 == 0 {
-            still_served(&neighbour).await;
+            assert_responsive(&healthy_link).await;
         }
     }
-    until("all have left", || server.quic.open_connections() <= before).await;
-    still_served(&neighbour).await;
+    wait_until("all connections are closed", || server.quic.open_connections() <= before).await;
+    assert_responsive(&healthy_link).await;
 }
 
-const CROWD: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+const FLOOD_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
-/// A client that comes from this address, is greeted, asks, is answered, and goes. It dials again if it must, as `Peers`
-/// does: in a crowd at its own address its handshake may be the oldest when the next one comes.
-async fn good_visit(papers: &Papers, server: &Server, from: Ipv4Addr) {
-    let quic = Quic::bind((from, 0).into(), &papers.visitor(&[Role::Operator])).unwrap();
+/// Connects from this address, performs one get and disconnects. Like `Peers`, it redials on
+/// failure, because a flood from the same address may evict its handshake.
+async fn connect_and_get(pki: &TestPki, server: &TestServer, from: Ipv4Addr) {
+    let quic = Quic::bind((from, 0).into(), &pki.other_user(&[Role::Operator])).unwrap();
     let dialled = async {
         loop {
-            match quic.dial(server.address, Expect::AnyNode, Role::Operator, None).await {
+            match quic.dial(server.address, ExpectedPeer::AnyNode, Role::Operator, None).await {
                 Ok(link) => break link,
                 Err(error) => println!("dialling again: {error}"),
             }
         }
     };
-    let link = within(dialled).await;
-    let request = of_kind(atoll_wire::Kind::Get);
-    within(link.call(Lane::Request, &envelope(Role::Operator), &request)).await.unwrap();
+    let link = with_timeout(dialled).await;
+    let request = sample_request(atoll_wire::MessageKind::Get);
+    with_timeout(link.call(Channel::Request, &envelope(Role::Operator), &request)).await.unwrap();
     drop(link);
     quic.close(std::time::Duration::from_millis(5)).await;
 }
 
-/// The first packet of so many connections, made by a client that dials somebody who only listens.
-async fn first_packets(papers: &Papers, count: usize) -> Vec<Vec<u8>> {
-    papers.user(&[Role::Client]);
-    let endpoint = raw::client(papers, Some("user"), atoll_wire::ALPN);
+/// Captures the initial packets of `count` connections by dialing a socket that never responds.
+async fn first_packets(pki: &TestPki, count: usize) -> Vec<Vec<u8>> {
+    pki.user(&[Role::Client]);
+    let endpoint = raw::client(pki, Some("user"), atoll_wire::ALPN);
     let listener = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let mut packets = Vec::new();
     let mut ids = std::collections::BTreeSet::new();
     let mut buffer = vec![0; 2000];
     while packets.len() < count {
-        let begun = endpoint.connect(address, "node.atoll").unwrap();
+        let connecting = endpoint.connect(address, "node.atoll").unwrap();
         loop {
-            let length = within(listener.recv(&mut buffer)).await.unwrap();
-            // a long header of an initial packet, and a connection not seen before
+            let length = with_timeout(listener.recv(&mut buffer)).await.unwrap();
+            // An Initial packet (long header) of a new connection.
             if buffer[0] & 0xf0 == 0xc0 && ids.insert(buffer[6..14].to_vec()) {
                 packets.push(buffer[..length].to_vec());
                 break;
             }
         }
-        drop(begun);
+        drop(connecting);
     }
     packets
 }
 
-/// Something that lets a client's packets through to a server and nothing back but the demand to prove the address.
-/// Gives where to dial, and counts the proofs that went through.
-async fn half_way(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
+/// Starts a proxy that forwards all client packets to the server but returns only Retry packets.
+/// Returns its address and a counter of forwarded address validation tokens.
+async fn retry_only_proxy(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
     let outside = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let inside = UdpSocket::bind((CROWD, 0)).await.unwrap();
+    let inside = UdpSocket::bind((FLOOD_ADDRESS, 0)).await.unwrap();
     let address = outside.local_addr().unwrap();
-    let proven = Arc::new(AtomicUsize::new(0));
-    let count = proven.clone();
+    let validated = Arc::new(AtomicUsize::new(0));
+    let count = validated.clone();
     tokio::spawn(async move {
         let (mut up, mut down) = (vec![0; 2000], vec![0; 2000]);
         let mut client = None;
@@ -219,5 +225,5 @@ async fn half_way(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
             }
         }
     });
-    (address, proven)
+    (address, validated)
 }

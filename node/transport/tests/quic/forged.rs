@@ -1,14 +1,17 @@
-//! Papers that are nearly right, shown as a client and as a server, on a first visit and right after a good one.
+//! Tests of almost-valid certificates, presented by clients and by servers, both on a first
+//! connection and right after a valid one.
 //!
-//! The forger has a working certificate too, keeps one endpoint and one TLS configuration for all of it, remembers
-//! sessions and asks for early data. Whatever TLS could carry over from the good visit must not let the bad one in.
+//! The attacker also has a valid certificate, reuses one endpoint and TLS configuration, caches
+//! sessions and requests early data. No TLS state from the valid connection may help the forged
+//! one.
 
 use std::sync::{Arc, Mutex};
 
 use atoll_ring::NodeId;
-use atoll_transport::{DialError, Expect, Identity, Quic};
+use atoll_transport::{DialError, ExpectedPeer, Identity, Quic};
 use atoll_wire::{
-    ALPN, ErrorCode, Hello, Kind, Lane, PROTOCOL, Reply, Request, Role, frame::encode_request,
+    ALPN, Channel, ErrorCode, Hello, MessageKind, PROTOCOL, Reply, Request, Role,
+    frame::encode_request,
 };
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rcgen::{
@@ -25,91 +28,91 @@ use rustls::{
 use time::{Duration, OffsetDateTime};
 
 use crate::{
-    house::{Server, envelope, loopback, of_kind, serve_as, within},
     raw,
+    support::{TestServer, envelope, loopback, sample_request, serve_as, with_timeout},
 };
 
-/// Each forgery with its name and what a receiver that looks at it should do.
-fn forgeries(ca: &Ca) -> Vec<(&'static str, Shown)> {
+/// Returns the forged certificates with their descriptions.
+fn forgeries(ca: &Ca) -> Vec<(&'static str, KeyAndChain)> {
     let now = OffsetDateTime::now_utc();
     let node = || leaf(&["node.atoll", "n1.node.atoll"], &BOTH);
     let mut expired = node();
     (expired.not_before, expired.not_after) = (now - Duration::days(2), now - Duration::days(1));
     let mut early = node();
     (early.not_before, early.not_after) = (now + Duration::days(1), now + Duration::days(2));
-    let (other, namesake) = (Ca::named("somebody else"), Ca::named(NAME));
-    let itself = {
+    let (other, same_name) = (Ca::named("another authority"), Ca::named(NAME));
+    let self_signed = {
         let key = KeyPair::generate().unwrap();
         let signed = node().self_signed(&key).unwrap();
-        shown(vec![signed.der().clone()], &key)
+        key_and_chain(vec![signed.der().clone()], &key)
     };
     let by_a_leaf = {
-        // the holder of a good certificate signs another with it
+        // The holder of a valid certificate uses it to sign another.
         let key = KeyPair::generate().unwrap();
         let params = node();
-        let middle = params.signed_by(&key, &ca.issuer).unwrap();
-        let below = KeyPair::generate().unwrap();
-        let signed = node().signed_by(&below, &Issuer::new(params, &key)).unwrap();
-        shown(vec![signed.der().clone(), middle.der().clone()], &below)
+        let intermediate = params.signed_by(&key, &ca.issuer).unwrap();
+        let leaf_key = KeyPair::generate().unwrap();
+        let signed = node().signed_by(&leaf_key, &Issuer::new(params, &key)).unwrap();
+        key_and_chain(vec![signed.der().clone(), intermediate.der().clone()], &leaf_key)
     };
     let by_a_ca_of_a_leaf = {
-        // the same, and the holder calls itself an authority, which the real one never signed
+        // The same, but the signer claims to be a CA, which the real authority never certified.
         let key = KeyPair::generate().unwrap();
         let mut params = node();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let middle = params.self_signed(&key).unwrap();
-        let below = KeyPair::generate().unwrap();
-        let signed = node().signed_by(&below, &Issuer::new(params, &key)).unwrap();
-        shown(vec![signed.der().clone(), middle.der().clone()], &below)
+        let intermediate = params.self_signed(&key).unwrap();
+        let leaf_key = KeyPair::generate().unwrap();
+        let signed = node().signed_by(&leaf_key, &Issuer::new(params, &key)).unwrap();
+        key_and_chain(vec![signed.der().clone(), intermediate.der().clone()], &leaf_key)
     };
     let stolen = {
-        // another's certificate, without its key
+        // Another holder's certificate, without its key.
         let good = ca.sign(node());
-        shown(good.cert.clone(), &KeyPair::generate().unwrap())
+        key_and_chain(good.cert.clone(), &KeyPair::generate().unwrap())
     };
     vec![
         ("expired", ca.sign(expired)),
         ("not yet valid", ca.sign(early)),
-        ("of another authority", other.sign(node())),
-        ("of an authority of the same name with another key", namesake.sign(node())),
-        ("signed by itself", itself),
-        ("signed by a good leaf", by_a_leaf),
-        ("signed by a leaf that calls itself an authority", by_a_ca_of_a_leaf),
-        ("somebody else's, without the key", stolen),
+        ("from another authority", other.sign(node())),
+        ("from an authority with the same name but another key", same_name.sign(node())),
+        ("self-signed", self_signed),
+        ("signed by a valid leaf", by_a_leaf),
+        ("signed by a leaf that claims to be a CA", by_a_ca_of_a_leaf),
+        ("stolen, without the key", stolen),
     ]
 }
 
-/// As a client: each is turned away on a fresh endpoint and on one that was welcome a moment ago, also with early data.
-/// Not one request of theirs reaches the node; the good certificate is welcome between them all.
+/// Each forgery is rejected on a fresh endpoint and on one that was just accepted, even with early
+/// data. None of their requests reaches the handler, and the valid certificate keeps working.
 #[tokio::test]
-async fn no_forgery_gets_in() {
+async fn forged_client_certificates_are_rejected() {
     let ca = Ca::named(NAME);
     let server = ca.serve();
     let good = ca.sign(leaf(&["client.atoll"], &[Usage::ClientAuth]));
     let mut bad = forgeries(&ca);
     let only_server = leaf(&["node.atoll", "n1.node.atoll"], &[Usage::ServerAuth]);
     bad.push(("for accepting connections only", ca.sign(only_server)));
-    for (what, forged) in bad {
-        for welcome_before in [false, true] {
+    for (case, forged) in bad {
+        for after_valid_connection in [false, true] {
             let forger = Forger::new(&ca);
-            if welcome_before {
-                forger.show(Some(good.clone()));
-                welcome(&forger, &server).await;
+            if after_valid_connection {
+                forger.set_certificate(Some(good.clone()));
+                assert_accepted(&forger, &server).await;
             }
-            forger.show(Some(forged.clone()));
-            turned_away(&forger, &server, what).await;
-            forger.show(None);
-            turned_away(&forger, &server, "none at all").await;
-            forger.show(Some(good.clone()));
-            welcome(&forger, &server).await;
+            forger.set_certificate(Some(forged.clone()));
+            assert_rejected(&forger, &server, case).await;
+            forger.set_certificate(None);
+            assert_rejected(&forger, &server, "none at all").await;
+            forger.set_certificate(Some(good.clone()));
+            assert_accepted(&forger, &server).await;
         }
     }
-    assert!(server.host.seen().is_empty(), "a hello is all that was ever said");
+    assert!(server.stub.requests().is_empty(), "no request may reach the handler");
 }
 
-/// As a server: the dialler finds each out, first and after a good connection to the same address.
+/// Each forgery is rejected both before and after a valid connection to the same address.
 #[tokio::test]
-async fn no_forgery_is_believed() {
+async fn forged_server_certificates_are_rejected() {
     let ca = Ca::named(NAME);
     let good = ca.sign(leaf(&["node.atoll", "n1.node.atoll"], &BOTH));
     let mut bad = forgeries(&ca);
@@ -121,99 +124,112 @@ async fn no_forgery_is_believed() {
             ca.sign(leaf(&["node.atoll", "n1.node.atoll"], &[Usage::ClientAuth]))
         }),
     ]);
-    let papers = Show::default();
-    let endpoint = ca.listen(&papers);
+    let certificate = SwappableCertificate::default();
+    let endpoint = ca.listen(&certificate);
     let address = endpoint.local_addr().unwrap();
-    tokio::spawn(accept_everybody(endpoint));
+    tokio::spawn(accept_all(endpoint));
     let quic = Quic::bind(loopback(), &ca.identity("client.atoll", &[Usage::ClientAuth])).unwrap();
-    let dial = || within(quic.dial(address, Expect::Node(NodeId(1)), Role::Client, None));
-    for (what, forged) in bad {
-        papers.put(Some(forged));
+    let dial =
+        || with_timeout(quic.dial(address, ExpectedPeer::Node(NodeId(1)), Role::Client, None));
+    for (case, forged) in bad {
+        certificate.replace(Some(forged));
         for _ in 0..2 {
             match dial().await.err() {
                 Some(DialError::Handshake(_) | DialError::Clock) => {}
-                other => panic!("a certificate {what}: {other:?}"),
+                other => panic!("a certificate {case}: {other:?}"),
             }
-            // a good visit, so that the second round comes after one
-            let bad = papers.put(Some(good.clone()));
+            // Connect successfully, so that the second round follows a valid connection.
+            let bad = certificate.replace(Some(good.clone()));
             drop(dial().await.unwrap());
-            papers.put(bad);
+            certificate.replace(bad);
         }
     }
 }
 
-/// A certificate that the authority did sign, for somebody else or for nothing: the handshake succeeds, and no hello does.
+/// The authority signed these certificates, so the handshake succeeds, but every request is
+/// rejected.
 #[tokio::test]
-async fn a_good_certificate_of_somebody_else_gets_no_word_in() {
+async fn valid_certificate_with_wrong_identity_is_not_permitted() {
     let ca = Ca::named(NAME);
     let server = ca.serve();
     let cases = [
-        ("n2's that says it is n1", vec!["node.atoll", "n2.node.atoll"], Role::Node, Some(1)),
+        ("of n2 claiming to be n1", vec!["node.atoll", "n2.node.atoll"], Role::Node, Some(1)),
         ("a client's as a node", vec!["client.atoll"], Role::Node, None),
         ("an operator's as a client", vec!["operator.atoll"], Role::Client, None),
         ("without a role", vec!["web.example"], Role::Client, None),
         ("without a name", vec![], Role::Client, None),
         ("n1's number and no role", vec!["n1.node.atoll"], Role::Node, Some(1)),
     ];
-    for (what, names, role, node) in cases {
+    for (case, names, role, node) in cases {
         let forger = Forger::new(&ca);
-        forger.show(Some(ca.sign(leaf(&names, &BOTH))));
+        forger.set_certificate(Some(ca.sign(leaf(&names, &BOTH))));
         let connection = forger.connect(&server).await.unwrap();
-        let mut lane = raw::Lane::open(&connection).await;
-        let hello =
-            Request::Hello(Hello { lane: Lane::Request, node, cluster: None, speaks: PROTOCOL });
-        for request in [hello, of_kind(Kind::Get), of_kind(Kind::Replicate)] {
+        let mut channel = raw::RawChannel::open(&connection).await;
+        let hello = Request::Hello(Hello {
+            channel: Channel::Request,
+            node,
+            cluster: None,
+            protocol: PROTOCOL,
+        });
+        for request in
+            [hello, sample_request(MessageKind::Get), sample_request(MessageKind::Replicate)]
+        {
             let frame = encode_request(1, &envelope(role), &request).unwrap().concat();
-            lane.send.write_all(&frame).await.unwrap();
-            let Ok((_, Reply::Failed(failure))) = within(lane.read()).await.reply() else {
-                panic!("a certificate {what} was answered");
+            channel.send.write_all(&frame).await.unwrap();
+            let Ok((_, Reply::Failed(failure))) = with_timeout(channel.read()).await.reply() else {
+                panic!("a certificate {case} was answered");
             };
-            assert_eq!(failure.code, ErrorCode::NotPermitted, "{what}");
+            assert_eq!(failure.code, ErrorCode::NotPermitted, "{case}");
         }
     }
-    assert!(server.host.seen().is_empty());
+    assert!(server.stub.requests().is_empty());
 }
 
-async fn welcome(forger: &Forger, server: &Server) {
+async fn assert_accepted(forger: &Forger, server: &TestServer) {
     let connection = forger.connect(server).await.unwrap();
-    let mut lane = raw::Lane::open(&connection).await;
-    lane.send.write_all(&hello()).await.unwrap();
-    assert!(matches!(within(lane.read()).await.reply(), Ok((_, Reply::Welcome(_)))));
+    let mut channel = raw::RawChannel::open(&connection).await;
+    channel.send.write_all(&hello()).await.unwrap();
+    assert!(matches!(with_timeout(channel.read()).await.reply(), Ok((_, Reply::Welcome(_)))));
     connection.close(0u32.into(), b"");
 }
 
-async fn turned_away(forger: &Forger, server: &Server, what: &str) {
-    // TLS 1.3 lets the client believe it is in until the server has looked at its certificate
+async fn assert_rejected(forger: &Forger, server: &TestServer, case: &str) {
+    // In TLS 1.3, the client completes the handshake before the server has verified its
+    // certificate.
     let Ok(connection) = forger.connect(server).await else { return };
     if let Ok((mut send, _receive)) = connection.open_bi().await {
         let _ = send.write_all(&hello()).await;
-        let end = within(connection.closed()).await;
-        assert!(matches!(end, quinn::ConnectionError::ConnectionClosed(_)), "{what}: {end}");
+        let end = with_timeout(connection.closed()).await;
+        assert!(matches!(end, quinn::ConnectionError::ConnectionClosed(_)), "{case}: {end}");
     }
 }
 
 fn hello() -> Vec<u8> {
-    let hello =
-        Request::Hello(Hello { lane: Lane::Request, node: None, cluster: None, speaks: PROTOCOL });
+    let hello = Request::Hello(Hello {
+        channel: Channel::Request,
+        node: None,
+        cluster: None,
+        protocol: PROTOCOL,
+    });
     encode_request(1, &envelope(Role::Client), &hello).unwrap().concat()
 }
 
-/// Greets everybody as node 1 does.
-async fn accept_everybody(endpoint: quinn::Endpoint) {
+/// Accepts every connection and replies to its hellos as node 1.
+async fn accept_all(endpoint: quinn::Endpoint) {
     while let Some(incoming) = endpoint.accept().await {
         tokio::spawn(async move {
             let Ok(connection) = incoming.await else { return };
-            let mut lanes = Vec::new();
+            let mut channels = Vec::new();
             while let Ok(stream) = connection.accept_bi().await {
-                let mut lane = raw::Lane::of(stream);
-                lane.welcome().await;
-                lanes.push(lane);
+                let mut channel = raw::RawChannel::new(stream);
+                channel.accept_hello().await;
+                channels.push(channel);
             }
         });
     }
 }
 
-/// An authority whose key is at hand, so that it signs what no real one would.
+/// A test authority that signs arbitrary certificates.
 struct Ca {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
@@ -221,7 +237,7 @@ struct Ca {
 const NAME: &str = "atoll authority of test";
 const BOTH: [Usage; 2] = [Usage::ServerAuth, Usage::ClientAuth];
 
-type Shown = Arc<CertifiedKey>;
+type KeyAndChain = Arc<CertifiedKey>;
 
 impl Ca {
     fn named(name: &str) -> Ca {
@@ -234,17 +250,17 @@ impl Ca {
         Ca { issuer: CertifiedIssuer::self_signed(params, key).unwrap() }
     }
 
-    fn sign(&self, params: CertificateParams) -> Shown {
+    fn sign(&self, params: CertificateParams) -> KeyAndChain {
         let key = KeyPair::generate().unwrap();
         let signed = params.signed_by(&key, &self.issuer).unwrap();
-        shown(vec![signed.der().clone()], &key)
+        key_and_chain(vec![signed.der().clone()], &key)
     }
 
-    /// An identity as our own code loads it.
+    /// Issues a certificate and loads it as an `Identity`.
     fn identity(&self, names: &str, usages: &[Usage]) -> Identity {
         use std::os::unix::fs::PermissionsExt as _;
-        let folder = tempfile::tempdir().unwrap();
-        let [ca, certificate, key] = ["ca.pem", "it.pem", "it.key"].map(|n| folder.path().join(n));
+        let dir = tempfile::tempdir().unwrap();
+        let [ca, certificate, key] = ["ca.pem", "it.pem", "it.key"].map(|n| dir.path().join(n));
         let pair = KeyPair::generate().unwrap();
         let names: Vec<&str> = names.split(' ').collect();
         let signed = leaf(&names, usages).signed_by(&pair, &self.issuer).unwrap();
@@ -255,7 +271,7 @@ impl Ca {
         Identity::load(&ca, &certificate, &key).unwrap()
     }
 
-    fn serve(&self) -> Server {
+    fn serve(&self) -> TestServer {
         serve_as(&self.identity("node.atoll n1.node.atoll", &BOTH), 1)
     }
 
@@ -265,13 +281,13 @@ impl Ca {
         roots
     }
 
-    /// A server as rustls makes it by default: it gives tickets and resumes sessions.
-    fn listen(&self, papers: &Show) -> quinn::Endpoint {
+    /// Starts a server with the rustls defaults, which issue tickets and resume sessions.
+    fn listen(&self, certificate: &SwappableCertificate) -> quinn::Endpoint {
         let mut config = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
             .with_no_client_auth()
-            .with_cert_resolver(Arc::new(papers.clone()));
+            .with_cert_resolver(Arc::new(certificate.clone()));
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.max_early_data_size = u32::MAX;
         let config = QuicServerConfig::try_from(config).unwrap();
@@ -290,74 +306,77 @@ fn leaf(names: &[&str], usages: &[Usage]) -> CertificateParams {
     params
 }
 
-fn shown(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> Shown {
+fn key_and_chain(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> KeyAndChain {
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
     Arc::new(CertifiedKey::new(chain, key))
 }
 
-/// What is shown at the moment.
+/// A certificate resolver whose certificate can be replaced.
 #[derive(Clone, Debug, Default)]
-struct Show(Arc<Mutex<Option<Shown>>>);
+struct SwappableCertificate(Arc<Mutex<Option<KeyAndChain>>>);
 
-impl Show {
-    fn put(&self, papers: Option<Shown>) -> Option<Shown> {
-        std::mem::replace(&mut *self.0.lock().unwrap(), papers)
+impl SwappableCertificate {
+    fn replace(&self, certificate: Option<KeyAndChain>) -> Option<KeyAndChain> {
+        std::mem::replace(&mut *self.0.lock().unwrap(), certificate)
     }
 
-    fn now(&self) -> Option<Shown> {
+    fn current(&self) -> Option<KeyAndChain> {
         self.0.lock().unwrap().clone()
     }
 }
 
-impl ResolvesClientCert for Show {
-    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Shown> {
-        self.now()
+impl ResolvesClientCert for SwappableCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<KeyAndChain> {
+        self.current()
     }
 
     fn has_certs(&self) -> bool {
-        self.now().is_some()
+        self.current().is_some()
     }
 }
 
-impl ResolvesServerCert for Show {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Shown> {
-        self.now()
+impl ResolvesServerCert for SwappableCertificate {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<KeyAndChain> {
+        self.current()
     }
 }
 
-/// A client that remembers sessions and changes its papers.
+/// A client that caches sessions and can switch certificates.
 struct Forger {
-    papers: Show,
+    certificate: SwappableCertificate,
     endpoint: quinn::Endpoint,
 }
 
 impl Forger {
     fn new(ca: &Ca) -> Forger {
-        let papers = Show::default();
+        let certificate = SwappableCertificate::default();
         let mut config = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
             .with_root_certificates(ca.roots())
-            .with_client_cert_resolver(Arc::new(papers.clone()));
+            .with_client_cert_resolver(Arc::new(certificate.clone()));
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.enable_early_data = true;
         let config = QuicClientConfig::try_from(config).unwrap();
         let mut endpoint = quinn::Endpoint::client(loopback()).unwrap();
         endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(config)));
-        Forger { papers, endpoint }
+        Forger { certificate, endpoint }
     }
 
-    fn show(&self, papers: Option<Shown>) {
-        self.papers.put(papers);
+    fn set_certificate(&self, certificate: Option<KeyAndChain>) {
+        self.certificate.replace(certificate);
     }
 
-    /// Connects, with early data if there is anything to resume: there never is.
-    async fn connect(&self, server: &Server) -> Result<quinn::Connection, quinn::ConnectionError> {
+    /// Connects, and asserts that there is no session to resume with early data.
+    async fn connect(
+        &self,
+        server: &TestServer,
+    ) -> Result<quinn::Connection, quinn::ConnectionError> {
         let connecting = self.endpoint.connect(server.address, "node.atoll").unwrap();
         match connecting.into_0rtt() {
-            Ok(_) => panic!("a session was there to resume"),
-            Err(connecting) => within(connecting).await,
+            Ok(_) => panic!("a resumable session exists"),
+            Err(connecting) => with_timeout(connecting).await,
         }
     }
 }

@@ -1,7 +1,8 @@
-//! The transport over real QUIC on the loopback: ports are free ones, certificates are made for each test.
+//! Tests of the transport over real QUIC on the loopback interface, with ephemeral ports and
+//! per-test certificates.
 //!
-//! Nothing here asserts a time. Where a test has to wait for something it waits for that very thing, and a watchdog
-//! ends it with a message if it never comes.
+//! No test asserts an upper bound on time. Tests wait for the condition itself, and a watchdog
+//! fails them if it never holds.
 
 mod calls;
 mod certificates;
@@ -9,7 +10,6 @@ mod floods;
 mod forged;
 mod garbage;
 mod hostile;
-mod house;
 mod link_faults;
 mod memory;
 mod peers;
@@ -19,3 +19,4 @@ mod restart;
 mod revocation;
 mod roles;
 mod small_file;
+mod support;

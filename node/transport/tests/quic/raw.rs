@@ -1,37 +1,38 @@
-//! QUIC without our transport: peers with good papers and bad manners.
+//! Raw QUIC peers that have valid certificates but bypass the transport, so that they can violate
+//! the protocol.
 
 use std::{net::SocketAddr, sync::Arc};
 
 use atoll_ring::Epoch;
 use atoll_wire::{
-    ALPN, Frame, Hello, Kind, PROTOCOL, Reply, Request, Role, Welcome,
+    ALPN, Frame, Hello, HelloReply, MessageKind, PROTOCOL, Reply, Request, Role,
     frame::{encode_reply, encode_request, peek_length},
 };
 use bytes::Bytes;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 
-use crate::house::{CLUSTER, Papers, envelope, loopback};
+use crate::support::{CLUSTER, TestPki, envelope, loopback};
 
-/// Dials with the papers of that name, or none, offering this protocol.
+/// Dials with the named certificate, or none, and the given ALPN protocol.
 pub async fn dial(
-    papers: &Papers,
+    pki: &TestPki,
     name: Option<&str>,
     alpn: &[u8],
     address: SocketAddr,
 ) -> Result<quinn::Connection, quinn::ConnectionError> {
-    client(papers, name, alpn).connect(address, "node.atoll").unwrap().await
+    client(pki, name, alpn).connect(address, "node.atoll").unwrap().await
 }
 
-/// An endpoint that dials with the papers of that name, or none, offering this protocol.
-pub fn client(papers: &Papers, name: Option<&str>, alpn: &[u8]) -> quinn::Endpoint {
+/// Creates a client endpoint with the named certificate, or none, and the given ALPN protocol.
+pub fn client(pki: &TestPki, name: Option<&str>, alpn: &[u8]) -> quinn::Endpoint {
     let builder = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
-        .with_root_certificates(roots(papers));
+        .with_root_certificates(roots(pki));
     let mut config = match name {
         Some(name) => {
-            let (certificate, key) = pair(papers, name);
+            let (certificate, key) = pair(pki, name);
             builder.with_client_auth_cert(vec![certificate], key).unwrap()
         }
         None => builder.with_no_client_auth(),
@@ -43,13 +44,13 @@ pub fn client(papers: &Papers, name: Option<&str>, alpn: &[u8]) -> quinn::Endpoi
     endpoint
 }
 
-/// Listens with the papers of that name.
-pub fn listen(papers: &Papers, name: &str) -> quinn::Endpoint {
+/// Listens with the named certificate.
+pub fn listen(pki: &TestPki, name: &str) -> quinn::Endpoint {
     let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
-        Arc::new(roots(papers)),
+        Arc::new(roots(pki)),
         provider(),
     );
-    let (certificate, key) = pair(papers, name);
+    let (certificate, key) = pair(pki, name);
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
@@ -62,51 +63,51 @@ pub fn listen(papers: &Papers, name: &str) -> quinn::Endpoint {
     quinn::Endpoint::server(config, loopback()).unwrap()
 }
 
-/// Accepts a connection and greets its lanes as node 1 does.
-pub async fn greet(endpoint: &quinn::Endpoint) -> (quinn::Connection, Vec<Lane>) {
+/// Accepts a connection and replies to the hello on each channel as node 1.
+pub async fn accept_with_hello(endpoint: &quinn::Endpoint) -> (quinn::Connection, Vec<RawChannel>) {
     let connection = endpoint.accept().await.unwrap().await.unwrap();
-    let mut lanes = Vec::new();
-    for _ in atoll_wire::Lane::ALL {
-        let mut lane = Lane::accept(&connection).await;
-        lane.welcome().await;
-        lanes.push(lane);
+    let mut channels = Vec::new();
+    for _ in atoll_wire::Channel::ALL {
+        let mut channel = RawChannel::accept(&connection).await;
+        channel.accept_hello().await;
+        channels.push(channel);
     }
-    (connection, lanes)
+    (connection, channels)
 }
 
-/// One lane, by hand.
-pub struct Lane {
+/// A manually driven channel.
+pub struct RawChannel {
     pub send: quinn::SendStream,
     receive: quinn::RecvStream,
 }
 
-impl Lane {
-    pub async fn accept(connection: &quinn::Connection) -> Lane {
-        Lane::of(connection.accept_bi().await.unwrap())
+impl RawChannel {
+    pub async fn accept(connection: &quinn::Connection) -> RawChannel {
+        RawChannel::new(connection.accept_bi().await.unwrap())
     }
 
-    pub fn of((send, receive): (quinn::SendStream, quinn::RecvStream)) -> Lane {
-        Lane { send, receive }
+    pub fn new((send, receive): (quinn::SendStream, quinn::RecvStream)) -> RawChannel {
+        RawChannel { send, receive }
     }
 
-    /// Greets back, as node 1 does.
-    pub async fn welcome(&mut self) {
-        self.welcome_speaking(PROTOCOL).await;
+    /// Replies to a hello as node 1.
+    pub async fn accept_hello(&mut self) {
+        self.accept_hello_with_protocol(PROTOCOL).await;
     }
 
-    /// The same as a node that understands the messages of this protocol.
-    pub async fn welcome_speaking(&mut self, speaks: u16) {
+    /// Replies to a hello as node 1 with the given protocol version.
+    pub async fn accept_hello_with_protocol(&mut self, protocol: u16) {
         let hello = self.read().await;
-        let welcome = Welcome { node: 1, cluster: CLUSTER.0, role: Role::Node, speaks };
-        self.reply(Kind::Hello, hello.id, &Reply::Welcome(welcome)).await;
+        let reply = HelloReply { node: 1, cluster: CLUSTER.0, role: Role::Node, protocol };
+        self.reply(MessageKind::Hello, hello.id, &Reply::Welcome(reply)).await;
     }
 
-    pub async fn open(connection: &quinn::Connection) -> Lane {
+    pub async fn open(connection: &quinn::Connection) -> RawChannel {
         let (send, receive) = connection.open_bi().await.unwrap();
-        Lane { send, receive }
+        RawChannel { send, receive }
     }
 
-    /// The next frame.
+    /// Reads the next frame.
     pub async fn read(&mut self) -> Frame {
         let mut bytes = vec![0; 8];
         self.receive.read_exact(&mut bytes).await.unwrap();
@@ -116,32 +117,35 @@ impl Lane {
         Frame::parse(&bytes.into()).unwrap()
     }
 
-    /// Opens a lane and greets as a node without a number; the welcome is read.
-    pub async fn greet(connection: &quinn::Connection, lane: atoll_wire::Lane) -> Lane {
-        Self::greet_as(connection, Role::Node, lane).await
+    /// Opens a channel and completes the hello in the node role, without a node ID.
+    pub async fn open_with_hello(
+        connection: &quinn::Connection,
+        channel: atoll_wire::Channel,
+    ) -> RawChannel {
+        Self::open_as(connection, Role::Node, channel).await
     }
 
-    /// Opens a lane and greets in this role.
-    pub async fn greet_as(
+    /// Opens a channel and completes the hello in this role.
+    pub async fn open_as(
         connection: &quinn::Connection,
         role: Role,
-        lane: atoll_wire::Lane,
-    ) -> Lane {
-        let mut opened = Lane::open(connection).await;
-        let hello = Hello { lane, node: None, cluster: None, speaks: PROTOCOL };
+        channel: atoll_wire::Channel,
+    ) -> RawChannel {
+        let mut opened = RawChannel::open(connection).await;
+        let hello = Hello { channel, node: None, cluster: None, protocol: PROTOCOL };
         let frame = encode_request(1, &envelope(role), &Request::Hello(hello)).unwrap();
         opened.send.write_all(&frame.concat()).await.unwrap();
         assert!(matches!(opened.read().await.reply(), Ok((_, Reply::Welcome(_)))));
         opened
     }
 
-    pub async fn reply(&mut self, kind: Kind, id: u64, reply: &Reply) {
+    pub async fn reply(&mut self, kind: MessageKind, id: u64, reply: &Reply) {
         let bytes = encode_reply(kind, id, Epoch(5), reply).unwrap().concat();
         self.send.write_all(&bytes).await.unwrap();
     }
 }
 
-/// A frame put together by hand, without any of the checks.
+/// Builds a frame without any validation.
 pub fn frame(kind: u8, flags: u16, header: &[u8], tail: &[u8]) -> Vec<u8> {
     let length = 14 + header.len() + tail.len();
     let mut frame = (length as u32).to_le_bytes().to_vec();
@@ -154,16 +158,16 @@ pub fn frame(kind: u8, flags: u16, header: &[u8], tail: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// The same bytes as an answer to this request, if they are long enough to say so.
-pub fn answering(id: u64, bytes: &[u8]) -> Vec<u8> {
+/// Returns the bytes with their request ID set to `id`, if they are long enough to have one.
+pub fn with_request_id(id: u64, bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    if let Some(place) = bytes.get_mut(8..16) {
-        place.copy_from_slice(&id.to_le_bytes());
+    if let Some(field) = bytes.get_mut(8..16) {
+        field.copy_from_slice(&id.to_le_bytes());
     }
     bytes
 }
 
-/// Bytes without a meaning, the same in each run.
+/// Returns deterministic pseudorandom bytes.
 pub fn noise(seed: &str, length: usize) -> Bytes {
     let mut bytes = vec![0; length];
     blake3::Hasher::new().update(seed.as_bytes()).finalize_xof().fill(&mut bytes);
@@ -174,14 +178,14 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn roots(papers: &Papers) -> rustls::RootCertStore {
+fn roots(pki: &TestPki) -> rustls::RootCertStore {
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(papers.path("ca.pem")).unwrap()).unwrap();
+    roots.add(CertificateDer::from_pem_file(pki.path("ca.pem")).unwrap()).unwrap();
     roots
 }
 
-fn pair(papers: &Papers, name: &str) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
-    let certificate = CertificateDer::from_pem_file(papers.path(&format!("{name}.pem")));
-    let key = PrivateKeyDer::from_pem_file(papers.path(&format!("{name}.key")));
+fn pair(pki: &TestPki, name: &str) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
+    let certificate = CertificateDer::from_pem_file(pki.path(&format!("{name}.pem")));
+    let key = PrivateKeyDer::from_pem_file(pki.path(&format!("{name}.key")));
     (certificate.unwrap(), key.unwrap())
 }

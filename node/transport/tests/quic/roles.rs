@@ -1,124 +1,129 @@
-//! Every request kind in every role under every certificate.
+//! Tests of every request kind in every role with every certificate.
 
 use atoll_ring::NodeId;
-use atoll_transport::{DialError, Expect, Identity, Link, Quic};
+use atoll_transport::{DialError, ExpectedPeer, Identity, Link, Quic};
 use atoll_wire::{
-    ErrorCode, Kind, Lane, Reply, Request, Role, Roles, limits::LANE_FRAME_BYTES_MAX,
+    Channel, ErrorCode, MessageKind, Reply, Request, Role, Roles, limits::CHANNEL_FRAME_BYTES_MAX,
 };
 
-use crate::house::{
-    Papers, Server, envelope, loopback, of_kind, pattern, put, replicate, serve, within,
+use crate::support::{
+    TestPki, TestServer, envelope, loopback, pattern, put, replicate, sample_request, serve,
+    with_timeout,
 };
 
-/// A certificate for one role may speak in that role, and then say what the table allows. In any other role it may say
-/// nothing at all. What is refused never reaches the node.
+/// A certificate may act only in its own role, and only as the message table allows. Rejected
+/// requests never reach the handler.
 #[tokio::test]
-async fn the_table_holds_for_every_kind_role_and_certificate() {
-    let papers = Papers::new();
-    for held in Role::ALL {
-        let server = serve(&papers, 1);
-        let link = dial(&server, &papers.user(&[held]), held, None).await.unwrap();
+async fn permissions_hold_for_every_kind_role_and_certificate() {
+    let pki = TestPki::new();
+    for certified in Role::ALL {
+        let server = serve(&pki, 1);
+        let link = dial(&server, &pki.user(&[certified]), certified, None).await.unwrap();
         let mut expected = Vec::new();
-        for (spoken, kind) in Role::ALL.into_iter().flat_map(|r| Kind::ALL.map(|kind| (r, kind))) {
-            let allowed = spoken == held && spoken.may_ask(&of_kind(kind));
-            check(&link, spoken, &of_kind(kind), allowed).await;
-            if allowed && kind != Kind::Hello {
-                expected.push((spoken, kind));
+        for (claimed, kind) in
+            Role::ALL.into_iter().flat_map(|r| MessageKind::ALL.map(|kind| (r, kind)))
+        {
+            let allowed = claimed == certified && claimed.may_send_request(&sample_request(kind));
+            check(&link, claimed, &sample_request(kind), allowed).await;
+            if allowed && kind != MessageKind::Hello {
+                expected.push((claimed, kind));
             }
         }
-        let seen: Vec<_> =
-            server.host.seen().into_iter().map(|(role, kind, _)| (role, kind)).collect();
-        assert_eq!(seen, expected, "a certificate for {held}");
+        let received: Vec<_> =
+            server.stub.requests().into_iter().map(|(role, kind, _)| (role, kind)).collect();
+        assert_eq!(received, expected, "a certificate for {certified}");
     }
 }
 
-/// The same table for requests that are too long for a lane.
+/// The same checks apply to requests on dedicated streams.
 #[tokio::test]
 async fn long_requests_are_checked_too() {
-    let papers = Papers::new();
-    let server = serve(&papers, 1);
-    let long = pattern(LANE_FRAME_BYTES_MAX);
-    for held in Role::ALL {
-        let link = dial(&server, &papers.user(&[held]), held, None).await.unwrap();
-        for spoken in Role::ALL {
+    let pki = TestPki::new();
+    let server = serve(&pki, 1);
+    let long = pattern(CHANNEL_FRAME_BYTES_MAX);
+    for certified in Role::ALL {
+        let link = dial(&server, &pki.user(&[certified]), certified, None).await.unwrap();
+        for claimed in Role::ALL {
             for request in [put("key", long.clone()), replicate(long.clone())] {
-                let allowed = spoken == held && spoken.may_send(request.kind());
-                check(&link, spoken, &request, allowed).await;
+                let allowed = claimed == certified && claimed.may_send(request.kind());
+                check(&link, claimed, &request, allowed).await;
             }
         }
     }
 }
 
-/// A certificate may carry several roles; each frame says which one it is sent in.
+/// Each frame names the role in which it is sent.
 #[tokio::test]
 async fn one_certificate_may_carry_several_roles() {
-    let papers = Papers::new();
-    let server = serve(&papers, 1);
-    let both = papers.user(&[Role::Client, Role::Operator]);
+    let pki = TestPki::new();
+    let server = serve(&pki, 1);
+    let both = pki.user(&[Role::Client, Role::Operator]);
     let link = dial(&server, &both, Role::Client, None).await.unwrap();
-    for kind in Kind::ALL {
+    for kind in MessageKind::ALL {
         for role in [Role::Client, Role::Operator] {
-            check(&link, role, &of_kind(kind), role.may_ask(&of_kind(kind))).await;
+            check(&link, role, &sample_request(kind), role.may_send_request(&sample_request(kind)))
+                .await;
         }
-        check(&link, Role::Node, &of_kind(kind), false).await;
+        check(&link, Role::Node, &sample_request(kind), false).await;
     }
 }
 
-/// The hello already names a role, so a role that the certificate does not carry does not get in.
+/// The hello already names a role.
 #[tokio::test]
-async fn a_role_that_is_not_in_the_certificate_gets_no_link() {
-    let papers = Papers::new();
-    let server = serve(&papers, 1);
-    for held in Role::ALL {
-        let identity = papers.user(&[held]);
-        for spoken in Role::ALL.into_iter().filter(|spoken| *spoken != held) {
-            let refused = dial(&server, &identity, spoken, None).await;
-            refused_with(refused, &format!("the certificate is not for {spoken}"));
+async fn dial_with_role_not_in_certificate_is_rejected() {
+    let pki = TestPki::new();
+    let server = serve(&pki, 1);
+    for certified in Role::ALL {
+        let identity = pki.user(&[certified]);
+        for claimed in Role::ALL.into_iter().filter(|claimed| *claimed != certified) {
+            let refused = dial(&server, &identity, claimed, None).await;
+            refused_with(refused, &format!("the certificate does not have the role {claimed}"));
         }
     }
 }
 
-/// Who a node says it is must be in its certificate; a user is no node at all, even one that may speak as one.
+/// The claimed node ID must be in the certificate. A user certificate has no node ID, even with the
+/// node role.
 #[tokio::test]
-async fn nobody_can_claim_to_be_another_node() {
-    let papers = Papers::new();
-    let server = serve(&papers, 1);
-    for (identity, claims) in [(papers.node(2), 3), (papers.user(&[Role::Node]), 2)] {
+async fn claiming_another_node_id_is_rejected() {
+    let pki = TestPki::new();
+    let server = serve(&pki, 1);
+    for (identity, claims) in [(pki.node(2), 3), (pki.user(&[Role::Node]), 2)] {
         let refused = dial(&server, &identity, Role::Node, Some(NodeId(claims))).await;
-        refused_with(refused, &format!("the certificate is not n{claims}'s"));
+        refused_with(refused, &format!("the certificate is not valid for n{claims}"));
     }
 }
 
-/// The handler is told what the certificate says: the roles, and the node once it has been confirmed.
 #[tokio::test]
-async fn the_handler_knows_the_caller() {
-    let papers = Papers::new();
-    let server = serve(&papers, 1);
+async fn handler_receives_roles_and_verified_node_id() {
+    let pki = TestPki::new();
+    let server = serve(&pki, 1);
     let callers = [
-        (papers.node(2), Role::Node, Some(NodeId(2)), Roles::of(&[Role::Node])),
-        (papers.node(2), Role::Node, None, Roles::of(&[Role::Node])),
-        (papers.user(&[Role::Operator]), Role::Operator, None, Roles::of(&[Role::Operator])),
+        (pki.node(2), Role::Node, Some(NodeId(2)), Roles::new(&[Role::Node])),
+        (pki.node(2), Role::Node, None, Roles::new(&[Role::Node])),
+        (pki.user(&[Role::Operator]), Role::Operator, None, Roles::new(&[Role::Operator])),
     ];
     for (identity, role, me, roles) in callers {
         let link = dial(&server, &identity, role, me).await.unwrap();
-        check(&link, role, &of_kind(Kind::Status), true).await;
-        let (_, _, caller) = server.host.seen().pop().unwrap();
+        check(&link, role, &sample_request(MessageKind::Status), true).await;
+        let (_, _, caller) = server.stub.requests().pop().unwrap();
         assert_eq!((caller.node, caller.holder.roles), (me, roles));
     }
 }
 
 async fn dial(
-    server: &Server,
+    server: &TestServer,
     identity: &Identity,
     role: Role,
     me: Option<NodeId>,
 ) -> Result<Link, DialError> {
     let quic = Quic::bind(loopback(), identity).unwrap();
-    within(quic.dial(server.address, Expect::AnyNode, role, me)).await
+    with_timeout(quic.dial(server.address, ExpectedPeer::AnyNode, role, me)).await
 }
 
 async fn check(link: &Link, role: Role, request: &Request, allowed: bool) {
-    let (_, reply) = within(link.call(Lane::Request, &envelope(role), request)).await.unwrap();
+    let (_, reply) =
+        with_timeout(link.call(Channel::Request, &envelope(role), request)).await.unwrap();
     let refused = matches!(&reply, Reply::Failed(f) if f.code == ErrorCode::NotPermitted);
     assert_eq!(!refused, allowed, "{:?} as {role}: {reply:?}", request.kind());
 }
@@ -126,6 +131,6 @@ async fn check(link: &Link, role: Role, request: &Request, allowed: bool) {
 fn refused_with(dialled: Result<Link, DialError>, detail: &str) {
     match dialled.err() {
         Some(DialError::Refused(reason)) => assert!(reason.contains(detail), "{reason}"),
-        other => panic!("expected a refusal that says {detail:?}, got {other:?}"),
+        other => panic!("expected a rejection containing {detail:?}, got {other:?}"),
     }
 }

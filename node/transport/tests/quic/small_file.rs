@@ -2,20 +2,20 @@
 
 use std::{io, path::Path};
 
-use atoll_transport::small_file::{SETTINGS_BYTES_MAX, in_short, read, read_text};
+use atoll_transport::small_file::{SETTINGS_BYTES_MAX, read, read_text, truncate_message};
 
 #[test]
-fn a_reason_is_cut_between_letters() {
-    assert_eq!(in_short("short"), "short");
-    let long = in_short("ä".repeat(5000));
-    assert!(long.starts_with("ää") && long.ends_with("… and so on") && long.len() < 2000);
+fn message_is_truncated_at_character_boundary() {
+    assert_eq!(truncate_message("short"), "short");
+    let long = truncate_message("ä".repeat(5000));
+    assert!(long.starts_with("ää") && long.ends_with("… (truncated)") && long.len() < 2000);
 }
 
-/// The limit is exact, and a file without an end is a file that is too long.
+/// The limit is exact, and an endless file counts as too large.
 #[test]
 fn a_file_is_read_up_to_its_limit() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("file");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("file");
     for (length, fits) in [(0, true), (10, true), (11, false), (5000, false)] {
         std::fs::write(&path, vec![b'x'; length]).unwrap();
         match read_text(&path, 10) {
@@ -27,5 +27,5 @@ fn a_file_is_read_up_to_its_limit() {
     assert_eq!(endless.kind(), io::ErrorKind::FileTooLarge);
     std::fs::write(&path, [0xff, 0xfe]).unwrap();
     assert_eq!(read_text(&path, 10).unwrap_err().kind(), io::ErrorKind::InvalidData);
-    assert!(read(folder.path(), 10).is_err() && read(&folder.path().join("none"), 10).is_err());
+    assert!(read(dir.path(), 10).is_err() && read(&dir.path().join("none"), 10).is_err());
 }

@@ -10,10 +10,10 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, BadGrant, Principal};
+use super::{AccessControl, GrantError, Principal};
 use crate::limits::{GRANTS_MAX, PRINCIPAL_BYTES_MAX};
 
-/// The serial number of a certificate. Of a longer number it holds the last 16 bytes.
+/// The serial number of a certificate. A longer number is truncated to its last 16 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Serial(pub u128);
 
@@ -53,37 +53,37 @@ impl fmt::Display for RevocationId {
 
 /// Certificates that are revoked together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Certificates {
+pub enum CertificateSelector {
     /// All existing certificates of a user or a node.
-    Of(Principal),
+    ByName(Principal),
     /// The certificate with this serial number.
-    One(Serial),
+    BySerial(Serial),
 }
 
-impl FromStr for Certificates {
-    type Err = BadGrant;
+impl FromStr for CertificateSelector {
+    type Err = GrantError;
 
-    /// Reads hexadecimal digits as a serial number if they follow `0x`, are separated by colons, or
-    /// number at least 32. Any other text is a name; see [`Principal::of_common_name`].
-    fn from_str(text: &str) -> Result<Self, BadGrant> {
+    /// Parses hexadecimal digits as a serial number if they follow `0x`, are separated by colons,
+    /// or number at least 32. Any other text is a name; see [`Principal::from_common_name`].
+    fn from_str(text: &str) -> Result<Self, GrantError> {
         let digits = text.strip_prefix("0x").unwrap_or(text).replace(':', "");
         let is_serial = (digits.len() >= 32 || digits.len() < text.len())
             && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
         if is_serial
             && let Ok(serial) = u128::from_str_radix(&digits[digits.len().saturating_sub(32)..], 16)
         {
-            return Ok(Certificates::One(Serial(serial)));
+            return Ok(CertificateSelector::BySerial(Serial(serial)));
         }
-        let name = Principal::of_common_name(text).filter(|_| !text.starts_with('@'));
-        name.map_or_else(|| text.parse(), Ok).map(Certificates::Of)
+        let name = Principal::from_common_name(text).filter(|_| !text.starts_with('@'));
+        name.map_or_else(|| text.parse(), Ok).map(CertificateSelector::ByName)
     }
 }
 
-impl fmt::Display for Certificates {
+impl fmt::Display for CertificateSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Certificates::Of(user) => user.fmt(f),
-            Certificates::One(serial) => serial.fmt(f),
+            CertificateSelector::ByName(user) => user.fmt(f),
+            CertificateSelector::BySerial(serial) => serial.fmt(f),
         }
     }
 }
@@ -92,7 +92,7 @@ impl fmt::Display for Certificates {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
     /// The certificates to revoke.
-    pub certificates: Certificates,
+    pub certificates: CertificateSelector,
     /// Drawn at random by the client. Repeating a request with the same ID changes nothing.
     pub id: RevocationId,
     /// If true, the node refuses a name or serial number that it has never seen, as a likely typo.
@@ -106,36 +106,38 @@ impl Revocation {
 
 /// All revocations, each with its time in milliseconds since 1970. The times are for display only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Revoked {
+pub(super) struct RevocationSet {
     names: BTreeMap<Principal, BTreeMap<RevocationId, u64>>,
     serials: BTreeMap<Serial, u64>,
 }
 
-impl Revoked {
+impl RevocationSet {
     pub(super) fn count(&self) -> usize {
         self.serials.len() + self.names.values().map(|ids| ids.len().max(1)).sum::<usize>()
     }
 
     /// Records a revocation. Returns false if it was already recorded.
-    pub(super) fn add(&mut self, revocation: &Revocation, now_ms: u64) -> Result<bool, BadGrant> {
+    pub(super) fn add(&mut self, revocation: &Revocation, now_ms: u64) -> Result<bool, GrantError> {
         let Revocation { certificates, id, .. } = revocation;
         let is_recorded = |name| self.names.get(name).is_some_and(|ids| ids.contains_key(id));
         match certificates {
-            Certificates::Of(role) if role.is_role() => {
-                return Err(BadGrant::RoleHasNoCertificate(role.clone()));
+            CertificateSelector::ByName(role) if role.is_role() => {
+                return Err(GrantError::RoleHasNoCertificate(role.clone()));
             }
-            Certificates::Of(name) if is_recorded(name) => return Ok(false),
-            Certificates::One(serial) if self.serials.contains_key(serial) => return Ok(false),
-            _ if self.count() >= GRANTS_MAX => return Err(BadGrant::TooManyRevoked),
-            Certificates::Of(name) => {
+            CertificateSelector::ByName(name) if is_recorded(name) => return Ok(false),
+            CertificateSelector::BySerial(serial) if self.serials.contains_key(serial) => {
+                return Ok(false);
+            }
+            _ if self.count() >= GRANTS_MAX => return Err(GrantError::TooManyRevoked),
+            CertificateSelector::ByName(name) => {
                 self.names.entry(name.clone()).or_default().insert(*id, now_ms)
             }
-            Certificates::One(serial) => self.serials.insert(*serial, now_ms),
+            CertificateSelector::BySerial(serial) => self.serials.insert(*serial, now_ms),
         };
         Ok(true)
     }
 
-    pub(super) fn join(&mut self, other: &Revoked) {
+    pub(super) fn join(&mut self, other: &RevocationSet) {
         for (name, ids) in &other.names {
             join_times(self.names.entry(name.clone()).or_default(), ids);
         }
@@ -143,17 +145,17 @@ impl Revoked {
     }
 
     /// Returns the revocations that every client needs in order to avoid revoked nodes.
-    pub(super) fn public(&self) -> Revoked {
+    pub(super) fn public(&self) -> RevocationSet {
         let mut public = self.clone();
         public.names.retain(|name, _| name.is_node());
         public
     }
 }
 
-fn join_times<K: Copy + Ord>(ours: &mut BTreeMap<K, u64>, theirs: &BTreeMap<K, u64>) {
-    for (key, their_ms) in theirs {
-        let our_ms = ours.entry(*key).or_insert(*their_ms);
-        *our_ms = (*our_ms).min(*their_ms);
+fn join_times<K: Copy + Ord>(local: &mut BTreeMap<K, u64>, remote: &BTreeMap<K, u64>) {
+    for (key, remote_ms) in remote {
+        let local_ms = local.entry(*key).or_insert(*remote_ms);
+        *local_ms = (*local_ms).min(*remote_ms);
     }
 }
 
@@ -161,14 +163,14 @@ impl Principal {
     /// Returns the name by which a certificate with this common name is revoked. Other issuers use
     /// names such as `Ann Smith`, so a character that a user name cannot have becomes `_`. Returns
     /// `None` for a blank name.
-    pub fn of_common_name(text: &str) -> Option<Principal> {
-        let plain = |(at, letter): (usize, char)| match letter {
-            '-' if at > 0 => letter,
+    pub fn from_common_name(text: &str) -> Option<Principal> {
+        let sanitize = |(index, letter): (usize, char)| match letter {
+            '-' if index > 0 => letter,
             _ if letter.is_ascii_alphanumeric() => letter,
             _ => '_',
         };
         let letters = text.trim().chars().take(PRINCIPAL_BYTES_MAX).enumerate();
-        letters.map(plain).collect::<String>().parse().ok()
+        letters.map(sanitize).collect::<String>().parse().ok()
     }
 
     /// Returns true if this is the name of a node, such as `n3`.
@@ -178,15 +180,14 @@ impl Principal {
     }
 }
 
-impl Access {
+impl AccessControl {
     /// Returns what is revoked, with the time of its last revocation in milliseconds since 1970.
-    pub fn revoked(&self) -> impl Iterator<Item = (Certificates, u64)> {
-        let names =
-            self.revoked.names.iter().filter_map(|(name, ids)| {
-                Some((Certificates::Of(name.clone()), *ids.values().max()?))
-            });
+    pub fn revoked(&self) -> impl Iterator<Item = (CertificateSelector, u64)> {
+        let names = self.revoked.names.iter().filter_map(|(name, ids)| {
+            Some((CertificateSelector::ByName(name.clone()), *ids.values().max()?))
+        });
         let serials = self.revoked.serials.iter();
-        names.chain(serials.map(|(serial, at_ms)| (Certificates::One(*serial), *at_ms)))
+        names.chain(serials.map(|(serial, at_ms)| (CertificateSelector::BySerial(*serial), *at_ms)))
     }
 
     /// Returns the IDs that a certificate with this name must list to be accepted.

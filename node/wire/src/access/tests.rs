@@ -1,44 +1,47 @@
-//! Who may do what, the laws of the join, and what bad input is told.
+//! Tests of permissions, the join laws and error messages.
 
 use proptest::prelude::*;
 
 use super::*;
 
 fn grant(text: &str) -> Grant {
-    let words: Vec<&str> = text.split(' ').collect();
-    let what = match words[..] {
-        [_, role] => Granted::Role(role.parse().expect("a role")),
+    let tokens: Vec<&str> = text.split(' ').collect();
+    let privilege = match tokens[..] {
+        [_, role] => Privilege::Role(role.parse().expect("a role")),
         [_, right, buckets] => {
-            let right = Right::ALL.into_iter().find(|known| known.word() == right);
-            Granted::Right(right.expect("a right"), buckets.parse().expect("a pattern"))
+            let right = Right::ALL.into_iter().find(|candidate| candidate.as_str() == right);
+            Privilege::Right(right.expect("a right"), buckets.parse().expect("a pattern"))
         }
         _ => panic!("{text}"),
     };
-    Grant { to: words[0].parse().expect("a principal"), what }
+    Grant { grantee: tokens[0].parse().expect("a principal"), privilege }
 }
 
-fn given(access: &mut Access, all: &[&str]) {
-    for text in all {
+fn grant_all(access: &mut AccessControl, grants: &[&str]) {
+    for text in grants {
         let change = AccessChange::Grant(grant(text));
         access.change(&change, 1, 0).expect(text);
     }
 }
 
-fn closed() -> Access {
-    let mut access = Access::default();
+fn without_default_grant() -> AccessControl {
+    let mut access = AccessControl::default();
     let all = AccessChange::Ungrant(grant("@everybody write *"));
     assert_eq!(access.change(&all, 1, 0), Ok(true));
     access
 }
 
-/// A new cluster is open to all its users; what is taken from everybody must be given by name.
+/// A new cluster allows all users. Once the default grant is removed, access needs explicit grants.
 #[test]
-fn who_may_do_what() {
-    let open = Access::default();
+fn rights_follow_user_and_role_grants() {
+    let open = AccessControl::default();
     assert_eq!(open.right("ann", "carts"), Some(Right::Write));
-    let mut access = closed();
+    let mut access = without_default_grant();
     assert_eq!(access.right("ann", "carts"), None);
-    given(&mut access, &["ann read carts", "@shop manage shop-*", "bob @shop", "@shop write a"]);
+    grant_all(
+        &mut access,
+        &["ann read carts", "@shop manage shop-*", "bob @shop", "@shop write a"],
+    );
     let cases = [
         ("ann", "carts", Some(Right::Read)),
         ("ann", "carts2", None),
@@ -58,22 +61,22 @@ fn who_may_do_what() {
     assert_eq!(access.right("bob", "shop-1"), None);
 }
 
-/// A user is told what she may do, and nothing about others.
+/// A user sees their own grants and nothing about other users.
 #[test]
-fn what_a_user_is_told() {
-    let mut access = closed();
-    given(
+fn user_sees_only_own_grants() {
+    let mut access = without_default_grant();
+    grant_all(
         &mut access,
         &["ann read carts", "@shop write a", "@lab write b", "ann @shop", "bob @lab"],
     );
-    let told = access.concerning("ann");
-    let all: Vec<String> = told.grants().map(Grant::to_string).collect();
+    let visible = access.visible_to("ann");
+    let all: Vec<String> = visible.grants().map(Grant::to_string).collect();
     assert_eq!(all, ["@shop write a", "ann read carts", "ann @shop"]);
     for bucket in ["carts", "a", "b", "c"] {
-        assert_eq!(told.right("ann", bucket), access.right("ann", bucket), "{bucket}");
+        assert_eq!(visible.right("ann", bucket), access.right("ann", bucket), "{bucket}");
     }
-    // a client joins it with what it believed before, which is that of a new cluster
-    assert_eq!(joined(&Access::default(), &told).right("ann", "c"), None);
+    // A client merges this into its initial state, which is that of a new cluster.
+    assert_eq!(joined(&AccessControl::default(), &visible).right("ann", "c"), None);
 }
 
 fn revocation(text: &str, id: u64) -> AccessChange {
@@ -83,7 +86,7 @@ fn revocation(text: &str, id: u64) -> AccessChange {
 
 #[test]
 fn certificate_is_revoked_unless_it_lists_every_revocation_of_its_name() {
-    let mut access = Access::default();
+    let mut access = AccessControl::default();
     let (one, ids) = (Serial(1), [RevocationId(7), RevocationId(8)]);
     assert!(!access.is_revoked("ann", one, &[]));
     assert_eq!(access.change(&revocation("ann", 7), 1, 10), Ok(true));
@@ -92,7 +95,7 @@ fn certificate_is_revoked_unless_it_lists_every_revocation_of_its_name() {
     assert!(!access.is_revoked("ann", one, &ids[..1]) && !access.is_revoked("bob", one, &[]));
 
     // A node that missed the first revocation, and whose clock is behind, revokes the name again.
-    let mut other = Access::default();
+    let mut other = AccessControl::default();
     assert_eq!(other.change(&revocation("ann", 8), 2, 0), Ok(true));
     access.join(&other);
     assert!(access.is_revoked("ann", one, &ids[..1]) && !access.is_revoked("ann", one, &ids));
@@ -101,30 +104,32 @@ fn certificate_is_revoked_unless_it_lists_every_revocation_of_its_name() {
     assert_eq!(access.change(&revocation("0x1", 10), 1, 30), Ok(false));
     assert!(access.is_revoked("ann", one, &ids) && !access.is_revoked("bob", Serial(2), &[]));
     let of_role = access.change(&revocation("@shop", 1), 1, 0);
-    assert!(matches!(of_role, Err(BadGrant::RoleHasNoCertificate(_))));
+    assert!(matches!(of_role, Err(GrantError::RoleHasNoCertificate(_))));
 }
 
 #[test]
 fn users_learn_of_revoked_nodes_but_not_of_revoked_users() {
-    let mut access = Access::default();
+    let mut access = AccessControl::default();
     for name in ["n3", "nina"] {
         access.change(&revocation(name, 1), 1, 0).expect(name);
     }
-    let told = access.concerning("ann");
-    assert!(told.is_revoked("n3", Serial(1), &[]) && !told.is_revoked("nina", Serial(1), &[]));
+    let visible = access.visible_to("ann");
+    assert!(
+        visible.is_revoked("n3", Serial(1), &[]) && !visible.is_revoked("nina", Serial(1), &[])
+    );
 }
 
 #[test]
 fn removals_never_give_a_right() {
-    let mut later = closed();
-    given(&mut later, &["ann read a"]);
-    let restored = joined(&Access::default(), &later.removals());
+    let mut later = without_default_grant();
+    grant_all(&mut later, &["ann read a"]);
+    let restored = joined(&AccessControl::default(), &later.removals());
     assert_eq!(restored.grants().count(), 0);
 }
 
 #[test]
 fn confirmation_ends_a_suspension_but_not_that_of_the_next_restore() {
-    let mut suspended = Access::default();
+    let mut suspended = AccessControl::default();
     suspended.suspend(5);
     let mut confirmed = suspended.clone();
     assert_eq!(confirmed.change(&AccessChange::ConfirmRestore, 1, 0), Ok(true));
@@ -133,30 +138,30 @@ fn confirmation_ends_a_suspension_but_not_that_of_the_next_restore() {
     assert!(joined(&suspended, &confirmed).is_suspended());
 }
 
-/// A node that was taken over may say what it likes, and what it says is joined. So an operator has the last word on a grant that
-/// was counted up to the end.
+/// A compromised node can gossip any state, and that state is merged. An operator must still be
+/// able to remove a grant whose change counter was set to the maximum.
 #[test]
-fn a_liar_does_not_have_the_last_word() {
+fn forged_grant_with_maximum_counter_can_be_removed() {
     let all = grant("@everybody manage *");
-    let lie = |number| {
-        let stand = Stand { number, is_taken_away: false, node: 3 };
-        Access { grants: BTreeMap::from([(all.clone(), stand)]), ..Access::default() }
+    let forged = |number| {
+        let state = GrantState { number, is_removed: false, node: 3 };
+        AccessControl { grants: BTreeMap::from([(all.clone(), state)]), ..AccessControl::default() }
     };
-    assert_eq!(Access::decode(&lie(u64::MAX).encode()), Err(BadGrant::Malformed));
-    let mut access = closed();
-    access.join(&lie(CHANGES_MAX));
+    assert_eq!(AccessControl::decode(&forged(u64::MAX).encode()), Err(GrantError::Malformed));
+    let mut access = without_default_grant();
+    access.join(&forged(CHANGES_MAX));
     assert_eq!(access.right("eve", "a"), Some(Right::Manage));
     assert_eq!(access.change(&AccessChange::Ungrant(all.clone()), 1, 0), Ok(true));
-    access.join(&lie(CHANGES_MAX));
+    access.join(&forged(CHANGES_MAX));
     assert_eq!(access.right("eve", "a"), None);
     let again = access.change(&AccessChange::Grant(all), 1, 0);
-    assert!(matches!(again, Err(BadGrant::WornOut(_))), "{again:?}");
+    assert!(matches!(again, Err(GrantError::ChangeLimitReached(_))), "{again:?}");
 }
 
-/// Serial numbers as other programs write them.
+/// Serial numbers are accepted in the formats that other tools print.
 #[test]
-fn serial_numbers() {
-    let serial = Certificates::One(Serial(0x0f << 120 | 1));
+fn serial_numbers_parse_in_common_formats() {
+    let serial = CertificateSelector::BySerial(Serial(0x0f << 120 | 1));
     for text in [
         "0f000000000000000000000000000001",
         "0F000000000000000000000000000001",
@@ -166,27 +171,28 @@ fn serial_numbers() {
         assert_eq!(text.parse(), Ok(serial.clone()), "{text}");
     }
     for text in ["0x0f00", "0F:00"] {
-        assert_eq!(text.parse(), Ok(Certificates::One(Serial(0xf00))), "{text}");
+        assert_eq!(text.parse(), Ok(CertificateSelector::BySerial(Serial(0xf00))), "{text}");
     }
     for name in ["0f00", "0x", "0xy"] {
-        assert!(matches!(name.parse(), Ok(Certificates::Of(_))), "{name}");
+        assert!(matches!(name.parse(), Ok(CertificateSelector::ByName(_))), "{name}");
     }
 }
 
-/// Each error names the choices.
+/// Each error lists the valid alternatives.
 #[test]
-fn bad_input() {
-    let mut access = closed();
-    given(&mut access, &["ann read carts", "@shop read a"]);
-    let mut says = |change: AccessChange| access.change(&change, 1, 0).unwrap_err().to_string();
-    let unknown = says(AccessChange::Grant(grant("ann @shp")));
-    assert!(unknown.contains("there are @shop."), "{unknown}");
-    let unknown = says(AccessChange::Ungrant(grant("anne read carts")));
+fn invalid_changes_and_names_are_rejected() {
+    let mut access = without_default_grant();
+    grant_all(&mut access, &["ann read carts", "@shop read a"]);
+    let mut error_message =
+        |change: AccessChange| access.change(&change, 1, 0).unwrap_err().to_string();
+    let unknown = error_message(AccessChange::Grant(grant("ann @shp")));
+    assert!(unknown.contains("existing roles: @shop."), "{unknown}");
+    let unknown = error_message(AccessChange::Ungrant(grant("anne read carts")));
     assert!(unknown.contains("ann"), "{unknown}");
-    let other = says(AccessChange::Ungrant(grant("ann write carts")));
+    let other = error_message(AccessChange::Ungrant(grant("ann write carts")));
     assert!(other.contains("ann read carts"), "{other}");
     for text in ["ann bob", "ann @everybody", "@a @shop"] {
-        says(AccessChange::Grant(grant(text)));
+        error_message(AccessChange::Grant(grant(text)));
     }
     for text in ["", "a b", "-x", "@", "ann/x", "käse", &"x".repeat(65)] {
         assert!(text.parse::<Principal>().is_err(), "{text:?}");
@@ -196,70 +202,70 @@ fn bad_input() {
     }
 }
 
-/// However many are given, there is a bound; what was there before can still be changed.
+/// The number of grants is limited, but existing grants can still be changed at the limit.
 #[test]
 fn grants_are_bounded() {
-    let mut access = Access::default();
+    let mut access = AccessControl::default();
     for number in 1..GRANTS_MAX {
-        given(&mut access, &[&format!("u{number} read a")]);
+        grant_all(&mut access, &[&format!("u{number} read a")]);
     }
     let one_more = AccessChange::Grant(grant("ann read a"));
-    assert_eq!(access.change(&one_more, 1, 0), Err(BadGrant::TooMany));
+    assert_eq!(access.change(&one_more, 1, 0), Err(GrantError::TooMany));
     assert_eq!(access.change(&AccessChange::Ungrant(grant("u7 read a")), 1, 0), Ok(true));
     assert_eq!(access.change(&AccessChange::Grant(grant("u7 read a")), 1, 0), Ok(true));
-    assert_eq!(Access::decode(&access.encode()), Ok(access));
+    assert_eq!(AccessControl::decode(&access.encode()), Ok(access));
 }
 
-/// Three nodes that change a few grants and hear each other now and then.
-fn reachable() -> impl Strategy<Value = [Access; 3]> {
+/// Generates the states of three nodes that change grants and occasionally merge.
+fn reachable() -> impl Strategy<Value = [AccessControl; 3]> {
     let step = (0usize..3, 0u8..4, 0usize..3, 0u64..4);
     prop::collection::vec(step, 0..40).prop_map(|steps| {
-        let mut nodes = [0; 3].map(|_| Access::default());
-        for (at, what, other, now) in steps {
+        let mut nodes = [0; 3].map(|_| AccessControl::default());
+        for (index, action, other, now) in steps {
             let grants = ["@everybody write *", "ann read a", "ann read b"];
-            let change = match what {
+            let change = match action {
                 0 => AccessChange::Grant(grant(grants[other])),
                 1 => AccessChange::Ungrant(grant(grants[other])),
                 2 => revocation(["ann", "bob", "0x1"][other], now % 2),
                 _ => {
-                    let heard = nodes[other].clone();
-                    nodes[at].join(&heard);
+                    let received = nodes[other].clone();
+                    nodes[index].join(&received);
                     continue;
                 }
             };
-            let _ = nodes[at].change(&change, u32::try_from(at).expect("small"), now);
+            let _ = nodes[index].change(&change, u32::try_from(index).expect("small"), now);
         }
         nodes
     })
 }
 
-fn joined(one: &Access, other: &Access) -> Access {
+fn joined(one: &AccessControl, other: &AccessControl) -> AccessControl {
     let mut joined = one.clone();
     joined.join(other);
     joined
 }
 
 proptest! {
-    /// The join is commutative, associative and idempotent, and bytes tell the same.
+    /// The join is commutative, associative and idempotent, and the encoding round-trips.
     #[test]
-    fn laws_of_the_join([a, b, c] in reachable()) {
+    fn join_is_commutative_associative_and_idempotent([a, b, c] in reachable()) {
         prop_assert_eq!(joined(&a, &b), joined(&b, &a));
         prop_assert_eq!(joined(&joined(&a, &b), &c), joined(&a, &joined(&b, &c)));
         prop_assert_eq!(&joined(&a, &a), &a);
-        prop_assert_eq!(Access::decode(&a.encode()), Ok(a));
+        prop_assert_eq!(AccessControl::decode(&a.encode()), Ok(a));
     }
 
-    /// Whoever takes something away at the same moment as another gives it has it taken away.
+    /// If a grant is added and removed concurrently, the removal wins.
     #[test]
-    fn of_two_at_once_taking_away_wins(first in 0u32..2) {
-        let mut before = Access::default();
-        let what = grant("ann read a");
-        before.change(&AccessChange::Grant(what.clone()), 9, 0).expect("new");
-        before.change(&AccessChange::Ungrant(what.clone()), 9, 0).expect("given");
-        let (mut gives, mut takes) = (before.clone(), before);
-        gives.change(&AccessChange::Grant(what.clone()), first, 0).expect("gone");
-        takes.change(&AccessChange::Grant(what.clone()), 1 - first, 0).expect("gone");
-        takes.change(&AccessChange::Ungrant(what.clone()), 1 - first, 0).expect("given");
-        prop_assert!(!joined(&gives, &takes).grants().any(|grant| *grant == what));
+    fn removal_wins_over_concurrent_grant(first in 0u32..2) {
+        let mut before = AccessControl::default();
+        let target = grant("ann read a");
+        before.change(&AccessChange::Grant(target.clone()), 9, 0).expect("new");
+        before.change(&AccessChange::Ungrant(target.clone()), 9, 0).expect("the grant exists");
+        let (mut granting, mut removing) = (before.clone(), before);
+        granting.change(&AccessChange::Grant(target.clone()), first, 0).expect("the grant was removed");
+        removing.change(&AccessChange::Grant(target.clone()), 1 - first, 0).expect("the grant was removed");
+        removing.change(&AccessChange::Ungrant(target.clone()), 1 - first, 0).expect("the grant exists");
+        prop_assert!(!joined(&granting, &removing).grants().any(|grant| *grant == target));
     }
 }

@@ -1,4 +1,4 @@
-//! What a bucket is: name, kind, N and generation for ever, and its properties as they are now.
+//! Bucket definitions: the immutable name, kind, N and generation, plus the current properties.
 
 use std::fmt;
 
@@ -9,30 +9,31 @@ use serde::{Deserialize, Serialize};
 use super::{BucketId, DEFAULT_BUCKET, Properties};
 use crate::limits::{BUCKET_N_MAX, ELEMENTS_MAX, NAME_BYTES_MAX, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
 
-/// What a name stands for. The first four make its id and never change.
+/// The definition of a bucket. The first four fields determine its ID and never change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Definition {
-    /// Its name.
-    pub name: Name,
-    /// What its values are.
+    /// The bucket name.
+    pub name: BucketName,
+    /// The kind of its values.
     pub kind: Kind,
-    /// Copies kept: the first so many owners of a partition hold its keys. 1 to the cluster's replicas.
+    /// The replication factor, from 1 to the cluster's. The first `n` owners of a partition store
+    /// the bucket's keys.
     pub n: u8,
-    /// How often the name was created before, each time after it had been dropped.
+    /// The number of earlier, dropped buckets with this name.
     pub generation: u32,
-    /// What requests find here.
+    /// Request defaults and limits.
     pub properties: Properties,
 }
 
 impl Definition {
-    /// The bucket that every cluster has.
+    /// Returns the definition of the bucket that exists in every cluster.
     ///
     /// # Panics
-    /// If there are no replicas.
+    /// Panics if `replicas` is 0.
     pub fn default_bucket(replicas: u8) -> Self {
-        assert!(replicas > 0, "a cluster keeps at least one copy");
+        assert!(replicas > 0, "the replication factor must be at least 1");
         Definition {
-            name: Name(DEFAULT_BUCKET.into()),
+            name: BucketName(DEFAULT_BUCKET.into()),
             kind: Kind::Register,
             n: replicas,
             generation: 0,
@@ -40,195 +41,203 @@ impl Definition {
         }
     }
 
-    /// Under which its data is stored.
+    /// Returns the ID under which the bucket's data is stored.
     pub fn id(&self) -> BucketId {
-        BucketId::of(self.name.as_str(), self.kind.word(), self.n, self.generation)
+        BucketId::new(self.name.as_str(), self.kind.as_str(), self.n, self.generation)
     }
 
-    /// Whether it is the one that every cluster has: it cannot be dropped.
+    /// Returns true for the default bucket, which cannot be dropped.
     pub fn is_default(&self) -> bool {
         self.name.as_str() == DEFAULT_BUCKET
     }
 
-    /// Whether this can be.
+    /// Validates the definition.
     ///
     /// # Errors
-    /// The rule that is broken.
-    pub fn check(&self) -> Result<(), BadDefinition> {
+    /// Returns the rule that the definition violates.
+    pub fn check(&self) -> Result<(), DefinitionError> {
         if self.n == 0 {
-            return Err(BadDefinition::ZeroN);
+            return Err(DefinitionError::ZeroN);
         }
         if self.n > BUCKET_N_MAX {
-            return Err(BadDefinition::NAboveReplicas { n: self.n, replicas: BUCKET_N_MAX });
+            return Err(DefinitionError::NAboveReplicas { n: self.n, replicas: BUCKET_N_MAX });
         }
         if self.is_default() && (self.kind != Kind::Register || self.generation != 0) {
-            return Err(BadDefinition::Default);
+            return Err(DefinitionError::Default);
         }
         self.properties.check(self.kind, self.n)
     }
 }
 
-/// What somebody wants to create.
+/// The parameters for creating a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Creation {
-    /// The name, unchecked.
+pub struct BucketSpec {
+    /// The bucket name, not yet validated.
     pub name: String,
-    /// What its values shall be.
+    /// The kind of its values.
     pub kind: Kind,
-    /// Copies kept; none = as many as the cluster has replicas.
+    /// The replication factor; `None` selects the cluster's.
     pub n: Option<u8>,
-    /// What requests shall find there.
+    /// Request defaults and limits.
     pub properties: Properties,
 }
 
-/// The name of a bucket: 1 to 128 bytes, without control characters and without `@`, which stands before an id.
+/// A bucket name: 1 to 128 bytes, without control characters or `@`, which separates a name from an
+/// ID.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Name(String);
+pub struct BucketName(String);
 
-impl Name {
-    /// The text.
+impl BucketName {
+    /// Returns the name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether a new bucket may have it. Those that there are keep theirs.
-    pub(crate) fn check_new(&self) -> Result<(), BadDefinition> {
+    /// Checks the additional rules for the names of new buckets. Existing buckets are exempt.
+    pub(crate) fn check_new(&self) -> Result<(), DefinitionError> {
         match &self.0 {
-            name if name.contains('*') => Err(BadDefinition::NameStar),
-            name if name.chars().any(is_invisible) => Err(BadDefinition::NameInvisible),
+            name if name.contains('*') => Err(DefinitionError::NameStar),
+            name if name.chars().any(is_invisible) => Err(DefinitionError::NameInvisible),
             _ => Ok(()),
         }
     }
 }
 
-/// Characters that nobody sees, some of which turn the text around them.
+/// Returns true for invisible characters, including bidirectional text controls.
 fn is_invisible(letter: char) -> bool {
     matches!(letter, '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}'
         | '\u{2060}'..='\u{206f}' | '\u{feff}')
 }
 
-impl TryFrom<String> for Name {
-    type Error = BadDefinition;
+impl TryFrom<String> for BucketName {
+    type Error = DefinitionError;
 
-    fn try_from(text: String) -> Result<Self, BadDefinition> {
+    fn try_from(text: String) -> Result<Self, DefinitionError> {
         if text.is_empty() {
-            return Err(BadDefinition::NameEmpty);
+            return Err(DefinitionError::NameEmpty);
         }
         if text.len() > NAME_BYTES_MAX {
-            return Err(BadDefinition::NameTooLong { bytes: text.len() });
+            return Err(DefinitionError::NameTooLong { bytes: text.len() });
         }
         if text.chars().any(char::is_control) {
-            return Err(BadDefinition::NameControl);
+            return Err(DefinitionError::NameControl);
         }
         if text.contains('@') {
-            return Err(BadDefinition::NameAt);
+            return Err(DefinitionError::NameAt);
         }
-        Ok(Name(text))
+        Ok(BucketName(text))
     }
 }
 
-impl From<Name> for String {
-    fn from(name: Name) -> String {
+impl From<BucketName> for String {
+    fn from(name: BucketName) -> String {
         name.0
     }
 }
 
-impl fmt::Debug for Name {
+impl fmt::Debug for BucketName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.0, f)
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for BucketName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-/// A bucket that cannot be. The caller changes what it asks for; nothing was done.
+/// The reason why a bucket definition is invalid. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadDefinition {
-    /// No name.
-    #[error("a bucket needs a name of 1 to {NAME_BYTES_MAX} bytes")]
+pub enum DefinitionError {
+    /// The name is empty.
+    #[error("the bucket name is empty; use 1 to {NAME_BYTES_MAX} bytes")]
     NameEmpty,
-    /// Too much of a name.
-    #[error("a bucket's name has at most {NAME_BYTES_MAX} bytes, this one {bytes}")]
+    /// The name is too long.
+    #[error("the bucket name has {bytes} bytes; the maximum is {NAME_BYTES_MAX}")]
     NameTooLong {
-        /// How long it is.
+        /// The length of the name.
         bytes: usize,
     },
-    /// A name that a terminal cannot show.
-    #[error("a bucket's name has no control characters")]
+    /// The name contains a control character.
+    #[error("a bucket name must not contain control characters")]
     NameControl,
-    /// A name that would be taken for name and id.
-    #[error("a bucket's name has no `@`: it stands between a name and an id")]
+    /// The name contains `@`.
+    #[error("a bucket name must not contain `@`, which separates a name from a bucket ID")]
     NameAt,
-    /// A name that would be taken for several.
-    #[error("a bucket's name has no `*`: in grants it stands for all that a name may go on with")]
+    /// The name contains `*`.
+    #[error("a bucket name must not contain `*`, which is the wildcard in grants")]
     NameStar,
-    /// A name that is not what it looks like.
-    #[error("a bucket's name has no invisible characters")]
+    /// The name contains an invisible character.
+    #[error("a bucket name must not contain invisible characters")]
     NameInvisible,
-    /// Nobody would hold it.
-    #[error("N=0: at least one owner must hold a bucket's keys")]
+    /// The replication factor is 0.
+    #[error("N=0 is invalid: a bucket needs at least one replica")]
     ZeroN,
-    /// More copies than there are owners.
+    /// The replication factor exceeds the cluster's.
     #[error(
-        "N={n} is more than the {replicas} owners that each partition has; `atoll cluster rebalance --replicas N` adds more"
+        "N={n} exceeds the {replicas} owners of each partition; add owners with `atoll \
+             cluster rebalance --replicas N`"
     )]
     NAboveReplicas {
-        /// Copies asked for.
+        /// The requested replication factor.
         n: u8,
-        /// Owners there are.
+        /// The number of owners per partition.
         replicas: u8,
     },
-    /// The name that is always taken.
+    /// The name is reserved for the default bucket.
     #[error(
-        "`{DEFAULT_BUCKET}` is the bucket of registers that every cluster has; choose another name"
+        "the name `{DEFAULT_BUCKET}` is reserved for the built-in register bucket; choose \
+             another name"
     )]
     Default,
-    /// The levels contradict each other, or N.
+    /// The consistency levels conflict with each other or with N.
     #[error(transparent)]
     Quorum(#[from] QuorumError),
-    /// Of a kind that needs no levels.
+    /// Consistency levels were set on a strong bucket.
     #[error(
-        "a strong bucket has no r, w, pr, pw, dw, sloppy and repair: a majority of the owners agrees on each change, and each read sees it"
+        "r, w, pr, pw, dw, sloppy and repair cannot be set on a strong bucket: it always \
+             uses a majority of the owners"
     )]
-    LevelsOfStrong,
-    /// No time, or too much.
-    #[error("a timeout is 1 to {TIMEOUT_MS_MAX} ms, this one {ms}")]
+    LevelsOnStrongBucket,
+    /// The timeout is out of range.
+    #[error("invalid timeout of {ms} ms: must be 1 to {TIMEOUT_MS_MAX} ms")]
     Timeout {
-        /// What was asked for.
+        /// The requested timeout.
         ms: u32,
     },
-    /// Values that are gone when they are written.
-    #[error("a time to live of 0 would hide a value at once; to delete use `atoll del`")]
+    /// The TTL is 0.
+    #[error(
+        "a time to live of 0 would expire values immediately; to delete a key, use `atoll del`"
+    )]
     TtlZero,
-    /// Values that outlive their readers.
-    #[error("a time to live is at most 100 years; leave it out for values that never expire")]
+    /// The TTL exceeds the maximum.
+    #[error("the time to live must be at most 100 years; omit it for values that never expire")]
     TtlTooLong,
-    /// Of a kind that does not expire.
-    #[error("a {kind} does not expire: a time to live is for register and lww only")]
-    TtlOfKind {
+    /// The bucket's kind does not support a TTL.
+    #[error(
+        "a {kind} does not expire: a time to live is supported only for register and lww buckets"
+    )]
+    TtlUnsupported {
         /// The kind.
         kind: Kind,
     },
-    /// Values that are too small or too large.
-    #[error("the limit of a value is 1 to {VALUE_BYTES_MAX} bytes, not {bytes}")]
+    /// The value size limit is out of range.
+    #[error("invalid value size limit of {bytes} bytes: must be 1 to {VALUE_BYTES_MAX}")]
     ValueBytes {
-        /// What was asked for.
+        /// The requested limit.
         bytes: u32,
     },
-    /// Too few or too many elements.
-    #[error("the limit of elements is 1 to {ELEMENTS_MAX}, not {elements}")]
+    /// The element limit is out of range.
+    #[error("invalid element limit {elements}: must be 1 to {ELEMENTS_MAX}")]
     Elements {
-        /// What was asked for.
+        /// The requested limit.
         elements: u16,
     },
-    /// Of a kind that has none.
-    #[error("a {kind} has no elements: that limit is for set and map only")]
-    ElementsOfKind {
+    /// The bucket's kind has no elements.
+    #[error("a {kind} has no elements: the element limit applies only to set and map buckets")]
+    ElementsUnsupported {
         /// The kind.
         kind: Kind,
     },
@@ -238,35 +247,33 @@ pub enum BadDefinition {
 mod tests {
     use super::*;
 
-    /// What a name may be, and what each rule says.
     #[test]
-    fn names() {
-        let name = |text: &str| Name::try_from(text.to_owned());
+    fn invalid_names_are_rejected_with_specific_errors() {
+        let name = |text: &str| BucketName::try_from(text.to_owned());
         for good in ["a", "default", "käse", "a b", "-", &"x".repeat(128)] {
             assert_eq!(name(good).expect(good).as_str(), good);
         }
-        assert_eq!(name(""), Err(BadDefinition::NameEmpty));
-        assert_eq!(name(&"x".repeat(129)), Err(BadDefinition::NameTooLong { bytes: 129 }));
+        assert_eq!(name(""), Err(DefinitionError::NameEmpty));
+        assert_eq!(name(&"x".repeat(129)), Err(DefinitionError::NameTooLong { bytes: 129 }));
         for bad in ["a\n", "\u{0}", "\u{1b}[31m", "\u{85}"] {
-            assert_eq!(name(bad), Err(BadDefinition::NameControl), "{bad:?}");
+            assert_eq!(name(bad), Err(DefinitionError::NameControl), "{bad:?}");
         }
-        assert_eq!(name("a@b"), Err(BadDefinition::NameAt));
+        assert_eq!(name("a@b"), Err(DefinitionError::NameAt));
         let new = |text| name(text).and_then(|name| name.check_new());
         assert_eq!(new("käse a-b"), Ok(()));
-        assert_eq!(new("lab-*"), Err(BadDefinition::NameStar));
+        assert_eq!(new("lab-*"), Err(DefinitionError::NameStar));
         for bad in ["a\u{202e}b", "a\u{200b}"] {
-            assert_eq!(new(bad), Err(BadDefinition::NameInvisible), "{bad:?}");
+            assert_eq!(new(bad), Err(DefinitionError::NameInvisible), "{bad:?}");
         }
     }
 
-    /// A name that breaks a rule does not come in with a message either.
+    /// Decoding applies the same validation as parsing.
     #[test]
     fn bad_names_are_not_decoded() {
         let bytes = postcard::to_stdvec("a@b").expect("in memory");
-        assert!(postcard::from_bytes::<Name>(&bytes).is_err());
+        assert!(postcard::from_bytes::<BucketName>(&bytes).is_err());
     }
 
-    /// The id of the bucket that every cluster has is what it always was.
     #[test]
     fn the_default_bucket_keeps_its_id() {
         for replicas in 1..=5 {
@@ -276,17 +283,16 @@ mod tests {
         }
     }
 
-    /// N and the reserved name.
     #[test]
-    fn rules() {
-        let good = Definition { name: Name("a".into()), ..Definition::default_bucket(3) };
+    fn invalid_n_and_reserved_name_are_rejected() {
+        let good = Definition { name: BucketName("a".into()), ..Definition::default_bucket(3) };
         assert_eq!(good.check(), Ok(()));
-        assert_eq!(Definition { n: 0, ..good.clone() }.check(), Err(BadDefinition::ZeroN));
+        assert_eq!(Definition { n: 0, ..good.clone() }.check(), Err(DefinitionError::ZeroN));
         let n = BUCKET_N_MAX + 1;
         let many = Definition { n, ..good.clone() };
-        let refused = BadDefinition::NAboveReplicas { n, replicas: BUCKET_N_MAX };
+        let refused = DefinitionError::NAboveReplicas { n, replicas: BUCKET_N_MAX };
         assert_eq!(many.check(), Err(refused));
         let other = Definition { kind: Kind::Set, ..Definition::default_bucket(3) };
-        assert_eq!(other.check(), Err(BadDefinition::Default));
+        assert_eq!(other.check(), Err(DefinitionError::Default));
     }
 }

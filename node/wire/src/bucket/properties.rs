@@ -1,101 +1,103 @@
-//! What a bucket says where a request says nothing, and how much its values may hold.
+//! Bucket properties: request defaults and value size limits.
 //!
-//! Unlike kind and N these may change at any time. A node that has not heard of a change yet goes on with what it knew:
-//! properties never decide whether data is right, only what a request means that leaves something out.
+//! Unlike the kind and N, properties can change at any time. A node that has not yet received a
+//! change keeps using the old values. This is safe because properties only supply defaults for
+//! requests and never affect the correctness of stored data.
 
 use std::fmt;
 
 use atoll_antientropy::Kind;
-use atoll_ring::{Level, Quorum, QuorumError, QuorumRequest};
+use atoll_ring::{ConsistencyLevel, Quorum, QuorumError, QuorumRequest};
 use serde::{Deserialize, Serialize};
 
-use super::BadDefinition;
+use super::DefinitionError;
 use crate::{
-    Repair,
+    ReadRepairMode,
     limits::{ELEMENTS_MAX, TIMEOUT_MS_MAX, TTL_MS_MAX, VALUE_BYTES_MAX},
 };
 
-/// What may be altered in a bucket. Nothing said: as everywhere.
+/// The mutable settings of a bucket. `None` selects the built-in default.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Properties {
-    /// Answers a read needs. Otherwise the majority of n.
-    pub r: Option<Level>,
-    /// Acknowledgements a write needs. Otherwise the majority of n.
-    pub w: Option<Level>,
-    /// Of the answers, how many must come from owners. Otherwise 0.
-    pub pr: Option<Level>,
-    /// Of the acknowledgements, how many must come from owners. Otherwise 0.
-    pub pw: Option<Level>,
-    /// Of the acknowledgements, how many must be fsynced. Otherwise all of them.
-    pub dw: Option<Level>,
-    /// Whether fallbacks may stand in. Otherwise yes.
+    /// The number of responses that a read needs. Default: a majority of n.
+    pub r: Option<ConsistencyLevel>,
+    /// The number of acknowledgements that a write needs. Default: a majority of n.
+    pub w: Option<ConsistencyLevel>,
+    /// The number of read responses that must come from owners. Default: 0.
+    pub pr: Option<ConsistencyLevel>,
+    /// The number of write acknowledgements that must come from owners. Default: 0.
+    pub pw: Option<ConsistencyLevel>,
+    /// The number of write acknowledgements that must be fsynced. Default: all.
+    pub dw: Option<ConsistencyLevel>,
+    /// Whether fallbacks may substitute for owners (sloppy quorum). Default: true.
     pub sloppy: Option<bool>,
-    /// What a read does for owners that are behind. Otherwise `async`.
-    pub repair: Option<Repair>,
-    /// Milliseconds for a whole request, 1 to 60,000. Otherwise 1,000.
+    /// The read repair mode. Default: `async`.
+    pub repair: Option<ReadRepairMode>,
+    /// The request timeout in milliseconds, 1 to 60,000. Default: 1,000.
     pub timeout_ms: Option<u32>,
-    /// Milliseconds after its write at which a value is shown no more, 1 to 100 years; for registers and lww only, and only
-    /// for values written from now on. Otherwise never.
+    /// The time to live in milliseconds, from 1 ms to 100 years. It applies only to register and
+    /// lww buckets, and only to values written after it is set. Default: no expiry.
     pub ttl_ms: Option<u64>,
-    /// Most bytes of one value, 1 to 1 MiB: what a frame carries. Otherwise 1 MiB. What is stored already may be larger.
+    /// The maximum value size, from 1 byte to 1 MiB (the frame limit). Existing values may be
+    /// larger. Default: 1 MiB.
     pub value_bytes_max: Option<u32>,
-    /// Most elements of a set, or fields of a map, 1 to 1,000. Otherwise 1,000.
+    /// The maximum number of set elements or map fields, 1 to 1,000. Default: 1,000.
     pub elements_max: Option<u16>,
 }
 
 impl Properties {
-    /// Whether these can be, in a bucket of this kind with `n` copies.
+    /// Validates the properties for a bucket with the given kind and replication factor.
     ///
     /// # Errors
-    /// The rule that is broken.
-    pub fn check(&self, kind: Kind, n: u8) -> Result<(), BadDefinition> {
+    /// Returns the rule that the properties violate.
+    pub fn check(&self, kind: Kind, n: u8) -> Result<(), DefinitionError> {
         Quorum::new(&self.quorum(), n)?;
         if kind == Kind::Strong
             && (self.quorum() != QuorumRequest::default() || self.repair.is_some())
         {
-            return Err(BadDefinition::LevelsOfStrong);
+            return Err(DefinitionError::LevelsOnStrongBucket);
         }
         match self.timeout_ms {
             Some(ms) if ms == 0 || ms > TIMEOUT_MS_MAX => {
-                return Err(BadDefinition::Timeout { ms });
+                return Err(DefinitionError::Timeout { ms });
             }
             Some(_) | None => {}
         }
         match (self.ttl_ms, kind) {
             (None, _) => {}
-            (Some(0), _) => return Err(BadDefinition::TtlZero),
-            (Some(ms), _) if ms > TTL_MS_MAX => return Err(BadDefinition::TtlTooLong),
+            (Some(0), _) => return Err(DefinitionError::TtlZero),
+            (Some(ms), _) if ms > TTL_MS_MAX => return Err(DefinitionError::TtlTooLong),
             (Some(_), Kind::Register | Kind::Lww) => {}
-            (Some(_), _) => return Err(BadDefinition::TtlOfKind { kind }),
+            (Some(_), _) => return Err(DefinitionError::TtlUnsupported { kind }),
         }
         match self.value_bytes_max {
             Some(bytes) if bytes == 0 || bytes as usize > VALUE_BYTES_MAX => {
-                return Err(BadDefinition::ValueBytes { bytes });
+                return Err(DefinitionError::ValueBytes { bytes });
             }
             Some(_) | None => {}
         }
         match (self.elements_max, kind) {
             (None, _) => Ok(()),
             (Some(elements), _) if elements == 0 || elements > ELEMENTS_MAX => {
-                Err(BadDefinition::Elements { elements })
+                Err(DefinitionError::Elements { elements })
             }
             (Some(_), Kind::Set | Kind::Map) => Ok(()),
-            (Some(_), _) => Err(BadDefinition::ElementsOfKind { kind }),
+            (Some(_), _) => Err(DefinitionError::ElementsUnsupported { kind }),
         }
     }
 
-    /// A request that says nothing but what stands here.
+    /// Returns the quorum settings of these properties.
     fn quorum(&self) -> QuorumRequest {
         let Properties { r, w, pr, pw, dw, sloppy, .. } = *self;
         QuorumRequest { n: None, r, w, pr, pw, dw, sloppy }
     }
 
-    /// A request in which everything that it left out is as the bucket has it.
+    /// Returns `request` with its unset fields filled in from these properties.
     ///
-    /// What the request does say comes first: where a part of the bucket's (`pr`, `pw`, `dw`, or r and w of a smaller n)
-    /// would be more than the whole that the request asks for, it is cut down to that.
+    /// Explicit request settings take precedence. A bucket default that exceeds the request's bound
+    /// (`pr` above r, `pw` or `dw` above w, r or w above a smaller n) is lowered to that bound.
     #[must_use]
     pub fn fill(&self, request: &QuorumRequest, bucket_n: u8) -> QuorumRequest {
         let mut filled = QuorumRequest {
@@ -107,42 +109,42 @@ impl Properties {
             dw: request.dw.or(self.dw),
             sloppy: request.sloppy.or(self.sloppy),
         };
-        // each turn mends one of five
+        // Each iteration fixes one of the five levels.
         loop {
             match Quorum::new(&filled, bucket_n) {
                 Err(QuorumError::RAboveN { .. }) if request.r.is_none() => {
-                    filled.r = Some(Level::All);
+                    filled.r = Some(ConsistencyLevel::All);
                 }
                 Err(QuorumError::WAboveN { .. }) if request.w.is_none() => {
-                    filled.w = Some(Level::All);
+                    filled.w = Some(ConsistencyLevel::All);
                 }
                 Err(QuorumError::PrAboveR { r, .. }) if request.pr.is_none() => {
-                    filled.pr = Some(Level::Count(r));
+                    filled.pr = Some(ConsistencyLevel::Count(r));
                 }
                 Err(QuorumError::PwAboveW { w, .. }) if request.pw.is_none() => {
-                    filled.pw = Some(Level::Count(w));
+                    filled.pw = Some(ConsistencyLevel::Count(w));
                 }
                 Err(QuorumError::DwAboveW { w, .. }) if request.dw.is_none() => {
-                    filled.dw = Some(Level::Count(w));
+                    filled.dw = Some(ConsistencyLevel::Count(w));
                 }
                 Ok(_) | Err(_) => return filled,
             }
         }
     }
 
-    /// Most bytes of one value.
+    /// Returns the maximum value size in bytes.
     pub fn value_bytes_max(&self) -> usize {
         self.value_bytes_max.map_or(VALUE_BYTES_MAX, |bytes| bytes as usize)
     }
 
-    /// Most elements of a set, or fields of a map.
+    /// Returns the maximum number of set elements or map fields.
     pub fn elements_max(&self) -> usize {
         usize::from(self.elements_max.unwrap_or(ELEMENTS_MAX))
     }
 
-    /// These, altered. Whether they can be is not looked at.
+    /// Returns these properties with the update applied, without validating the result.
     #[must_use]
-    pub fn altered(&self, alteration: &Alteration) -> Properties {
+    pub fn altered(&self, alteration: &PropertyUpdate) -> Properties {
         let set = &alteration.set;
         let mut after = Properties {
             r: set.r.or(self.r),
@@ -159,35 +161,35 @@ impl Properties {
         };
         for property in &alteration.unset {
             match property {
-                Property::R => after.r = None,
-                Property::W => after.w = None,
-                Property::Pr => after.pr = None,
-                Property::Pw => after.pw = None,
-                Property::Dw => after.dw = None,
-                Property::Sloppy => after.sloppy = None,
-                Property::Repair => after.repair = None,
-                Property::Timeout => after.timeout_ms = None,
-                Property::Ttl => after.ttl_ms = None,
-                Property::ValueBytesMax => after.value_bytes_max = None,
-                Property::ElementsMax => after.elements_max = None,
+                BucketProperty::R => after.r = None,
+                BucketProperty::W => after.w = None,
+                BucketProperty::Pr => after.pr = None,
+                BucketProperty::Pw => after.pw = None,
+                BucketProperty::Dw => after.dw = None,
+                BucketProperty::Sloppy => after.sloppy = None,
+                BucketProperty::Repair => after.repair = None,
+                BucketProperty::Timeout => after.timeout_ms = None,
+                BucketProperty::Ttl => after.ttl_ms = None,
+                BucketProperty::ValueBytesMax => after.value_bytes_max = None,
+                BucketProperty::ElementsMax => after.elements_max = None,
             }
         }
         after
     }
 }
 
-/// What shall become of a bucket's properties. What is named nowhere stays as it is.
+/// An update to a bucket's properties. Properties that it does not mention are unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Alteration {
-    /// Said no longer. Wins over `set`.
-    pub unset: Vec<Property>,
-    /// New values. The last field: properties may grow.
+pub struct PropertyUpdate {
+    /// The properties to reset to their defaults. Takes precedence over `set`.
+    pub unset: Vec<BucketProperty>,
+    /// The new values. This must be the last field, because `Properties` may gain fields.
     pub set: Properties,
 }
 
 /// The name of a property.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Property {
+pub enum BucketProperty {
     /// See [`Properties::r`].
     R,
     /// See [`Properties::w`].
@@ -212,42 +214,42 @@ pub enum Property {
     ElementsMax,
 }
 
-impl Property {
-    /// All of them.
-    pub const ALL: [Property; 11] = [
-        Property::R,
-        Property::W,
-        Property::Pr,
-        Property::Pw,
-        Property::Dw,
-        Property::Sloppy,
-        Property::Repair,
-        Property::Timeout,
-        Property::Ttl,
-        Property::ValueBytesMax,
-        Property::ElementsMax,
+impl BucketProperty {
+    /// All properties.
+    pub const ALL: [BucketProperty; 11] = [
+        BucketProperty::R,
+        BucketProperty::W,
+        BucketProperty::Pr,
+        BucketProperty::Pw,
+        BucketProperty::Dw,
+        BucketProperty::Sloppy,
+        BucketProperty::Repair,
+        BucketProperty::Timeout,
+        BucketProperty::Ttl,
+        BucketProperty::ValueBytesMax,
+        BucketProperty::ElementsMax,
     ];
 
-    /// The word for settings.
-    pub fn word(self) -> &'static str {
+    /// Returns the name used in settings.
+    pub fn as_str(self) -> &'static str {
         match self {
-            Property::R => "r",
-            Property::W => "w",
-            Property::Pr => "pr",
-            Property::Pw => "pw",
-            Property::Dw => "dw",
-            Property::Sloppy => "sloppy",
-            Property::Repair => "repair",
-            Property::Timeout => "timeout",
-            Property::Ttl => "ttl",
-            Property::ValueBytesMax => "value-bytes-max",
-            Property::ElementsMax => "elements-max",
+            BucketProperty::R => "r",
+            BucketProperty::W => "w",
+            BucketProperty::Pr => "pr",
+            BucketProperty::Pw => "pw",
+            BucketProperty::Dw => "dw",
+            BucketProperty::Sloppy => "sloppy",
+            BucketProperty::Repair => "repair",
+            BucketProperty::Timeout => "timeout",
+            BucketProperty::Ttl => "ttl",
+            BucketProperty::ValueBytesMax => "value-bytes-max",
+            BucketProperty::ElementsMax => "elements-max",
         }
     }
 }
 
-impl fmt::Display for Property {
+impl fmt::Display for BucketProperty {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }

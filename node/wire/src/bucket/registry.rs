@@ -1,23 +1,24 @@
-//! All the buckets a node has heard of: a join-semilattice.
+//! The registry of all buckets known to a node. It is a join-semilattice.
 //!
 //! ```text
 //!   id ──▶ entry { definition, version, dropped }
-//!                  │           │        └─ once true, true for ever
+//!                  │           │        └─ never reset once it is true
 //!                  │           └─ (number, node) of the last change of the properties: the greater one wins
 //!                  └─ name, kind, N, generation never change: they are what the id is the hash of
 //! ```
 //!
-//! The number of a version counts changes and is no time. Two changes at the same time under one number are decided by
-//! the node, and by the properties themselves if a node that lost its memory says another thing under the same version: so
-//! any two registries have one join, whoever joins them.
+//! The version number is a change counter, not a timestamp. Concurrent changes with the same number
+//! are ordered by node ID. If a node reuses a version after data loss, the property values break
+//! the tie. Any two registries therefore have a deterministic join.
 //!
-//! When there is no room for another entry, the dropped ones are *retired*: of each only its id and its N stay. That is enough to
-//! refuse its rows and to find them in the trees, and it wins against any entry with that id.
+//! When the registry is full, dropped buckets are *retired*: only their ID and N are retained. That
+//! is enough to reject their rows and to find them in the Merkle trees. A retired ID overrides any
+//! entry with the same ID.
 //!
-//! Beside them stands who may use them ([`crate::access`]), which is joined as well.
+//! The registry also holds the access control state ([`crate::access`]), which is merged with it.
 //!
-//! Several living definitions may have one name, when sides of a cluster that could not see each other created it. The
-//! smallest id takes the name; the others stay readable as `name@id`.
+//! Several live definitions can share a name if they were created on different sides of a network
+//! partition. The name resolves to the smallest ID, and the others remain readable as `name@id`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,149 +26,158 @@ use atoll_antientropy::Kind;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Alteration, BadDefinition, BucketId, Creation, DEFAULT_BUCKET, Definition, Name, RevisionFloor,
+    BucketId, BucketName, BucketSpec, DEFAULT_BUCKET, Definition, DefinitionError, MinRevision,
+    PropertyUpdate,
 };
 use crate::{
-    access::{Access, BadGrant},
+    access::{AccessControl, GrantError},
     limits::{BUCKET_N_MAX, BUCKETS_MAX, REGISTRY_ENTRIES_MAX, RETIRED_BUCKETS_MAX},
     parts,
 };
 
-/// All definitions, the dropped ones too.
+/// All bucket definitions, including dropped ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registry {
     default: BucketId,
-    entries: BTreeMap<BucketId, Arc<Entry>>,
-    /// The N of each dropped bucket that has no entry any more.
+    entries: BTreeMap<BucketId, Arc<RegistryEntry>>,
+    /// The N of each dropped bucket whose entry has been removed.
     retired: Arc<BTreeMap<BucketId, u8>>,
-    /// Who may use them.
-    access: Arc<Access>,
-    revision_floor: RevisionFloor,
+    /// The access control state.
+    access: Arc<AccessControl>,
+    min_revision: MinRevision,
 }
 
-/// What is known of one bucket.
+/// The registry's record of one bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    /// Which change of its properties is the last one known.
-    pub version: Version,
-    /// It is dropped, for ever: its data goes, and a new bucket of this name is another one.
+pub struct RegistryEntry {
+    /// The version of the latest known change to the properties.
+    pub version: PropertiesVersion,
+    /// True if the bucket was dropped. This is permanent: its data is deleted, and a new bucket
+    /// with the same name has a different ID.
     pub dropped: bool,
-    /// What it is. The last field, and its properties its last: they may grow.
+    /// The definition. This must be the last field, because its trailing properties may gain
+    /// fields.
     pub definition: Definition,
 }
 
 /// The first byte of an entry: its format number.
 const FORMAT: u8 = 0;
 
-/// Set in the count of a registry that says who may use the buckets, behind them.
+/// Flag in the entry count: the access control state follows the entries.
 const HAS_ACCESS: u32 = 1 << 31;
 
-/// Set in the count of a registry with retired buckets. They come last, 17 bytes each.
+/// Flag in the entry count: retired buckets are appended at the end, 17 bytes each.
 const HAS_RETIRED: u32 = 1 << 30;
 
-/// Set in the count of a registry whose revision floor is not zero. The floor follows the entries.
-const HAS_FLOOR: u32 = 1 << 29;
+/// Flag in the entry count: a nonzero minimum revision follows the entries.
+const HAS_MIN_REVISION: u32 = 1 << 29;
 
 /// The number of a change, and the node that made it.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct Version {
-    /// Counts from 1; 0 = never altered.
+pub struct PropertiesVersion {
+    /// The change counter, starting at 1; 0 = never altered.
     pub number: u64,
-    /// Who made the change.
+    /// The node that made the change.
     pub node: u32,
 }
 
-impl Entry {
-    /// Canonical bytes. Zeros at the end are left out, so a property that a later version knows changes nothing in a bucket where
-    /// nobody has set it.
+impl RegistryEntry {
+    /// Returns the canonical encoding. Trailing zeros are omitted, so a property added by a later
+    /// version does not change the encoding of buckets that leave it unset.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = postcard::to_extend(self, vec![FORMAT]).expect("plain data");
+        let mut bytes =
+            postcard::to_extend(self, vec![FORMAT]).expect("serializing to memory cannot fail");
         let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         bytes.truncate(end);
         bytes
     }
 
-    /// Reads what [`encode`](Entry::encode) of this version or a neighbour has written.
+    /// Decodes the output of [`encode`](RegistryEntry::encode) from this or an adjacent version.
     ///
     /// # Errors
-    /// These bytes are no entry.
-    pub fn decode(bytes: &[u8]) -> Result<Entry, RegistryError> {
+    /// Fails if the bytes are not a valid entry.
+    pub fn decode(bytes: &[u8]) -> Result<RegistryEntry, RegistryError> {
         let entry = bytes.strip_prefix(&[FORMAT]).ok_or(RegistryError::Malformed)?;
         parts::read(entry).map_err(|_| RegistryError::Malformed)
     }
 
-    /// Whether this says nothing that the other one does not say.
-    fn is_within(&self, other: &Entry) -> bool {
+    /// Returns true if merging this entry into `other` would not change it.
+    fn is_subsumed_by(&self, other: &RegistryEntry) -> bool {
         self.rank() <= other.rank() && self.dropped <= other.dropped
     }
 
-    fn rank(&self) -> (Version, &super::Properties) {
+    fn rank(&self) -> (PropertiesVersion, &super::Properties) {
         (self.version, &self.definition.properties)
     }
 
-    /// Both, of one id.
-    fn joined(&self, other: &Entry) -> Entry {
+    /// Merges two entries with the same ID.
+    fn joined(&self, other: &RegistryEntry) -> RegistryEntry {
         let newer = if self.rank() < other.rank() { other } else { self };
-        Entry { dropped: self.dropped | other.dropped, ..newer.clone() }
+        RegistryEntry { dropped: self.dropped | other.dropped, ..newer.clone() }
     }
 }
 
 impl Registry {
-    /// Of a cluster that was created with so many replicas: it has the bucket `default`.
+    /// Creates the registry of a new cluster with the given replication factor. It contains the
+    /// `default` bucket.
     pub fn new(replicas: u8) -> Self {
         let definition = Definition::default_bucket(replicas);
         let default = definition.id();
-        let entry = Entry { definition, version: Version::default(), dropped: false };
+        let entry =
+            RegistryEntry { definition, version: PropertiesVersion::default(), dropped: false };
         let entries = BTreeMap::from([(default, Arc::new(entry))]);
         Registry {
             default,
             entries,
             retired: Arc::default(),
             access: Arc::default(),
-            revision_floor: RevisionFloor::default(),
+            min_revision: MinRevision::default(),
         }
     }
 
     /// Returns the lower bound for new revisions of strong keys.
-    pub fn revision_floor(&self) -> RevisionFloor {
-        self.revision_floor
+    pub fn min_revision(&self) -> MinRevision {
+        self.min_revision
     }
 
-    /// Merges a revision floor into the registry's, which never decreases.
-    pub fn raise_revision_floor(&mut self, floor: RevisionFloor) {
-        self.revision_floor = self.revision_floor.joined(floor);
+    /// Merges a minimum revision into the registry's, which never decreases.
+    pub fn raise_min_revision(&mut self, minimum: MinRevision) {
+        self.min_revision = self.min_revision.joined(minimum);
     }
 
-    /// Returns true if a dropped bucket may have had this name. Retired buckets have lost theirs.
+    /// Returns true if a dropped bucket may have had this name. The names of retired buckets are
+    /// unknown.
     pub fn may_have_dropped(&self, name: &str) -> bool {
-        let had_name = |entry: &Arc<Entry>| entry.dropped && entry.definition.name.as_str() == name;
+        let had_name =
+            |entry: &Arc<RegistryEntry>| entry.dropped && entry.definition.name.as_str() == name;
         !self.retired.is_empty() || self.entries.values().any(had_name)
     }
 
-    /// Who may use the buckets.
-    pub fn access(&self) -> &Arc<Access> {
+    /// Returns the access control state.
+    pub fn access(&self) -> &Arc<AccessControl> {
         &self.access
     }
 
-    /// Puts this in the place of what was known of who may use the buckets.
-    pub fn set_access(&mut self, access: Access) {
+    /// Replaces the access control state.
+    pub fn set_access(&mut self, access: AccessControl) {
         self.access = Arc::new(access);
     }
 
-    /// What is known of a bucket.
-    pub fn entry(&self, id: BucketId) -> Option<&Arc<Entry>> {
+    /// Returns the entry of a bucket.
+    pub fn entry(&self, id: BucketId) -> Option<&Arc<RegistryEntry>> {
         self.entries.get(&id)
     }
 
-    /// The dropped buckets of which only id and N are left.
+    /// Returns the ID and N of each retired bucket.
     pub fn retired(&self) -> &BTreeMap<BucketId, u8> {
         &self.retired
     }
 
-    /// Makes room if there is none for another entry: retires the dropped buckets, as far as their bound allows, and names them.
-    pub fn make_room(&mut self) -> Vec<BucketId> {
+    /// If the registry is full, retires dropped buckets, up to the limit on retired buckets.
+    /// Returns their IDs.
+    pub fn retire_dropped_if_full(&mut self) -> Vec<BucketId> {
         if self.entries.len() < BUCKETS_MAX {
             return Vec::new();
         }
@@ -177,7 +187,8 @@ impl Registry {
         dropped.into_iter().filter(|(id, n)| self.retire(*id, *n)).map(|(id, _)| id).collect()
     }
 
-    /// Keeps of a bucket only that it was dropped, and its N. Whether that is new, and possible.
+    /// Replaces a bucket's entry with a record of its ID and N. Returns false if the bucket is
+    /// already retired or cannot be retired.
     pub fn retire(&mut self, id: BucketId, n: u8) -> bool {
         let is_possible = id != self.default && (1..=BUCKET_N_MAX).contains(&n);
         if !is_possible || self.retired.get(&id) >= Some(&n) {
@@ -188,235 +199,248 @@ impl Registry {
         true
     }
 
-    /// Everything that is not retired, by id.
-    pub fn entries(&self) -> impl Iterator<Item = (BucketId, &Arc<Entry>)> {
+    /// Returns all entries that are not retired, ordered by ID.
+    pub fn entries(&self) -> impl Iterator<Item = (BucketId, &Arc<RegistryEntry>)> {
         self.entries.iter().map(|(id, entry)| (*id, entry))
     }
 
-    /// The living definitions of a name, the one that has it first.
-    pub fn living(&self, name: &str) -> Vec<(BucketId, &Arc<Entry>)> {
-        let is_one = |entry: &Entry| !entry.dropped && entry.definition.name.as_str() == name;
-        let mut living: Vec<_> = self.entries().filter(|(_, entry)| is_one(entry)).collect();
-        living.sort_by_key(|(id, _)| (*id != self.default, *id));
-        living
+    /// Returns the live definitions with this name. The first is the one that the name resolves to.
+    pub fn live_entries(&self, name: &str) -> Vec<(BucketId, &Arc<RegistryEntry>)> {
+        let is_match =
+            |entry: &RegistryEntry| !entry.dropped && entry.definition.name.as_str() == name;
+        let mut live: Vec<_> = self.entries().filter(|(_, entry)| is_match(entry)).collect();
+        live.sort_by_key(|(id, _)| (*id != self.default, *id));
+        live
     }
 
-    /// The bucket that is meant by `name` or `name@id`; of the id eight digits or more, if only one begins with them.
+    /// Resolves `name` or `name@id` to a bucket. The ID may be a unique prefix of at least eight
+    /// digits.
     ///
     /// # Errors
-    /// There is none, or not only one.
-    pub fn resolve(&self, text: &str) -> Result<(BucketId, &Arc<Entry>), Unresolved> {
+    /// Fails unless exactly one bucket matches.
+    pub fn resolve(
+        &self,
+        text: &str,
+    ) -> Result<(BucketId, &Arc<RegistryEntry>), ResolveBucketError> {
         let Some((name, digits)) = text.rsplit_once('@') else {
-            if let Some(first) = self.living(text).first() {
+            if let Some(first) = self.live_entries(text).first() {
                 return Ok(*first);
             }
-            let was = self.entries().any(|(_, entry)| entry.definition.name.as_str() == text);
+            let existed = self.entries().any(|(_, entry)| entry.definition.name.as_str() == text);
             let name = text.to_owned();
-            return Err(if was {
-                Unresolved::Dropped { name }
+            return Err(if existed {
+                ResolveBucketError::Dropped { name }
             } else {
-                Unresolved::Unknown { name }
+                ResolveBucketError::Unknown { name }
             });
         };
         let is_hex = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
         if digits.len() < ID_DIGITS_MIN || digits.len() > 2 * size_of::<BucketId>() || !is_hex {
-            return Err(Unresolved::NoId { text: text.to_owned() });
+            return Err(ResolveBucketError::InvalidId { text: text.to_owned() });
         }
         let digits = digits.to_ascii_lowercase();
-        let living = self.living(name);
-        let mut fitting = living.iter().filter(|(id, _)| id.to_string().starts_with(&digits));
-        match (fitting.next(), fitting.next()) {
+        let live = self.live_entries(name);
+        let mut matching = live.iter().filter(|(id, _)| id.to_string().starts_with(&digits));
+        match (matching.next(), matching.next()) {
             (Some(one), None) => Ok(*one),
-            (Some(_), Some(_)) => Err(Unresolved::Ambiguous { text: text.to_owned() }),
-            (None, _) => Err(Unresolved::Unknown { name: text.to_owned() }),
+            (Some(_), Some(_)) => Err(ResolveBucketError::Ambiguous { text: text.to_owned() }),
+            (None, _) => Err(ResolveBucketError::Unknown { name: text.to_owned() }),
         }
     }
 
-    /// Creates a bucket. The id, and whether it is new: one that is there and just as wanted is no mistake.
+    /// Creates a bucket. Returns its ID and whether it is new. An existing bucket with an identical
+    /// definition is not an error.
     ///
     /// # Errors
-    /// It cannot be, or the name is taken, or there are too many. Nothing is changed.
+    /// Fails without modifying the registry if the definition is invalid, the name is in use, or
+    /// the bucket limit is reached.
     pub fn create(
         &mut self,
-        wanted: &Creation,
+        spec: &BucketSpec,
         replicas: u8,
         node: u32,
-    ) -> Result<(BucketId, bool), Refused> {
-        let name = Name::try_from(wanted.name.clone())?;
+    ) -> Result<(BucketId, bool), BucketChangeError> {
+        let name = BucketName::try_from(spec.name.clone())?;
         name.check_new()?;
         if name.as_str() == DEFAULT_BUCKET {
-            return Err(BadDefinition::Default.into());
+            return Err(DefinitionError::Default.into());
         }
-        let n = wanted.n.unwrap_or(replicas);
+        let n = spec.n.unwrap_or(replicas);
         if n > replicas {
-            return Err(BadDefinition::NAboveReplicas { n, replicas }.into());
+            return Err(DefinitionError::NAboveReplicas { n, replicas }.into());
         }
-        let (kind, properties) = (wanted.kind, wanted.properties);
-        if let Some((id, there)) = self.living(name.as_str()).first() {
-            let Definition { kind, n: there_n, properties: there_properties, .. } =
-                there.definition;
-            let same = (wanted.kind, n, wanted.properties) == (kind, there_n, there_properties);
+        let (kind, properties) = (spec.kind, spec.properties);
+        if let Some((id, existing)) = self.live_entries(name.as_str()).first() {
+            let Definition { kind, n: existing_n, properties: existing_properties, .. } =
+                existing.definition;
+            let same = (spec.kind, n, spec.properties) == (kind, existing_n, existing_properties);
             return match same {
                 true => Ok((*id, false)),
-                false => Err(Refused::Exists { name, kind, n: there_n }),
+                false => Err(BucketChangeError::Exists { name, kind, n: existing_n }),
             };
         }
-        let of_name = self.entries.values().filter(|entry| entry.definition.name == name);
-        let last = of_name.map(|entry| entry.definition.generation).max();
+        let same_name = self.entries.values().filter(|entry| entry.definition.name == name);
+        let last = same_name.map(|entry| entry.definition.generation).max();
         let generation = match last {
             None => 0,
-            Some(last) => last.checked_add(1).ok_or(Refused::TooMany)?,
+            Some(last) => last.checked_add(1).ok_or(BucketChangeError::TooMany)?,
         };
         let mut definition = Definition { name, kind, n, generation, properties };
         definition.check()?;
         while self.retired.contains_key(&definition.id()) {
-            definition.generation = definition.generation.checked_add(1).ok_or(Refused::TooMany)?;
+            definition.generation =
+                definition.generation.checked_add(1).ok_or(BucketChangeError::TooMany)?;
         }
         if self.entries.len() >= BUCKETS_MAX {
-            return Err(Refused::TooMany);
+            return Err(BucketChangeError::TooMany);
         }
         let id = definition.id();
-        let entry = Entry { definition, version: Version { number: 1, node }, dropped: false };
+        let entry = RegistryEntry {
+            definition,
+            version: PropertiesVersion { number: 1, node },
+            dropped: false,
+        };
         self.entries.insert(id, Arc::new(entry));
         Ok((id, true))
     }
 
-    /// Alters the properties of a bucket. Whether anything has changed.
+    /// Alters the properties of a bucket. Returns true if they changed.
     ///
     /// # Errors
-    /// It is not there, or cannot be like this. Nothing is changed.
+    /// Fails without modifying the registry if the bucket does not exist or the result is invalid.
     pub fn alter(
         &mut self,
         id: BucketId,
-        alteration: &Alteration,
+        alteration: &PropertyUpdate,
         node: u32,
-    ) -> Result<bool, Refused> {
-        let mut entry = Entry::clone(self.living_entry(id)?);
+    ) -> Result<bool, BucketChangeError> {
+        let mut entry = RegistryEntry::clone(self.live_entry(id)?);
         let before = entry.definition.properties;
         entry.definition.properties = before.altered(alteration);
         entry.definition.check()?;
         if entry.definition.properties == before {
             return Ok(false);
         }
-        let number = entry.version.number.checked_add(1).ok_or(Refused::TooMany)?;
-        entry.version = Version { number, node };
+        let number = entry.version.number.checked_add(1).ok_or(BucketChangeError::TooMany)?;
+        entry.version = PropertiesVersion { number, node };
         self.entries.insert(id, Arc::new(entry));
         Ok(true)
     }
 
-    /// Drops a bucket. Whether it was there until now.
+    /// Drops a bucket. Returns false if it was already dropped.
     ///
     /// # Errors
-    /// It was never heard of, or is the one that stays.
-    pub fn drop_bucket(&mut self, id: BucketId) -> Result<bool, Refused> {
+    /// Fails if the bucket is unknown or is the default bucket.
+    pub fn drop_bucket(&mut self, id: BucketId) -> Result<bool, BucketChangeError> {
         if id == self.default {
-            return Err(Refused::DefaultStays);
+            return Err(BucketChangeError::CannotDropDefault);
         }
-        let entry = self.entries.get(&id).ok_or(Refused::Unknown { id })?;
+        let entry = self.entries.get(&id).ok_or(BucketChangeError::Unknown { id })?;
         if entry.dropped {
             return Ok(false);
         }
-        let dropped = Entry { dropped: true, ..Entry::clone(entry) };
+        let dropped = RegistryEntry { dropped: true, ..RegistryEntry::clone(entry) };
         self.entries.insert(id, Arc::new(dropped));
         Ok(true)
     }
 
-    fn living_entry(&self, id: BucketId) -> Result<&Arc<Entry>, Refused> {
+    fn live_entry(&self, id: BucketId) -> Result<&Arc<RegistryEntry>, BucketChangeError> {
         match self.entries.get(&id) {
-            None => Err(Refused::Unknown { id }),
+            None => Err(BucketChangeError::Unknown { id }),
             Some(entry) if entry.dropped => {
-                Err(Refused::Dropped { name: entry.definition.name.clone() })
+                Err(BucketChangeError::Dropped { name: entry.definition.name.clone() })
             }
             Some(entry) => Ok(entry),
         }
     }
 
-    /// Takes over what another one knows. Gives the buckets that have changed by that.
+    /// Merges another registry into this one. Returns the IDs of the buckets that changed.
     pub fn join(&mut self, other: &Registry) -> Vec<BucketId> {
         let retired = other.retired.iter().filter(|(id, n)| self.retire(**id, **n));
         let mut changed: Vec<BucketId> = retired.map(|(id, _)| *id).collect();
-        for (id, theirs) in other.entries.iter().filter(|(id, _)| !self.retired.contains_key(id)) {
-            // the bucket that every cluster has is never dropped, whatever a node says
-            let theirs = match theirs.dropped && *id == self.default {
-                true => &Arc::new(Entry { dropped: false, ..Entry::clone(theirs) }),
-                false => theirs,
+        for (id, remote) in other.entries.iter().filter(|(id, _)| !self.retired.contains_key(id)) {
+            // The default bucket is never dropped, even if a peer claims that it was.
+            let remote = match remote.dropped && *id == self.default {
+                true => &Arc::new(RegistryEntry { dropped: false, ..RegistryEntry::clone(remote) }),
+                false => remote,
             };
             let joined = match self.entries.get(id) {
-                Some(ours) if theirs.is_within(ours) => continue,
-                Some(ours) => Arc::new(ours.joined(theirs)),
-                None => theirs.clone(),
+                Some(local) if remote.is_subsumed_by(local) => continue,
+                Some(local) => Arc::new(local.joined(remote)),
+                None => remote.clone(),
             };
             self.entries.insert(*id, joined);
             changed.push(*id);
         }
-        self.raise_revision_floor(other.revision_floor);
+        self.raise_min_revision(other.min_revision);
         if self.access != other.access {
             Arc::make_mut(&mut self.access).join(&other.access);
         }
         changed
     }
 
-    /// Canonical bytes: equal registries have equal ones.
+    /// Returns the canonical encoding: equal registries produce equal bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let count = u32::try_from(self.entries.len()).expect("it is bounded");
+        let count = u32::try_from(self.entries.len()).expect("the number of entries is bounded");
         // Default access rules are omitted.
-        let is_open = *self.access == Access::default();
+        let is_open = *self.access == AccessControl::default();
         let count = if is_open { count } else { count | HAS_ACCESS };
         let entries = self.entries.values().map(|entry| entry.encode());
         let access = (!is_open).then(|| self.access.encode());
         let retired = self.retired.iter().flat_map(|(id, n)| id.0.into_iter().chain([*n]));
         let retired = (!self.retired.is_empty()).then(|| retired.collect());
         let count = if retired.is_some() { count | HAS_RETIRED } else { count };
-        let has_floor = self.revision_floor != RevisionFloor::default();
-        let count = if has_floor { count | HAS_FLOOR } else { count };
-        let floor = has_floor.then(|| self.revision_floor.encode().to_vec());
-        let parts = entries.chain(floor).chain(access).chain(retired);
+        let has_min_revision = self.min_revision != MinRevision::default();
+        let count = if has_min_revision { count | HAS_MIN_REVISION } else { count };
+        let encoded_min_revision = has_min_revision.then(|| self.min_revision.encode().to_vec());
+        let parts = entries.chain(encoded_min_revision).chain(access).chain(retired);
         parts.fold(count.to_le_bytes().to_vec(), |out, part| parts::append(&part, out))
     }
 
-    /// Reads a registry of a cluster that was created with so many replicas.
+    /// Decodes the registry of a cluster that was created with the given replication factor.
     ///
     /// # Errors
-    /// These bytes are none, or not its canonical ones.
+    /// Fails if the bytes are malformed or not canonical.
     pub fn decode(bytes: &[u8], replicas: u8) -> Result<Registry, RegistryError> {
         let (count, mut rest) = bytes.split_first_chunk().ok_or(RegistryError::Malformed)?;
         let count = u32::from_le_bytes(*count);
         let (has_access, has_retired) = (count & HAS_ACCESS != 0, count & HAS_RETIRED != 0);
-        let has_floor = count & HAS_FLOOR != 0;
-        let count = count & !(HAS_ACCESS | HAS_RETIRED | HAS_FLOOR);
+        let has_min_revision = count & HAS_MIN_REVISION != 0;
+        let count = count & !(HAS_ACCESS | HAS_RETIRED | HAS_MIN_REVISION);
         if count as usize > REGISTRY_ENTRIES_MAX {
             return Err(RegistryError::TooMany { count });
         }
         let mut registry = Registry::new(replicas);
         let mut last = None;
         for _ in 0..count {
-            let (entry, left) = parts::split(rest).ok_or(RegistryError::Malformed)?;
-            rest = left;
-            let entry = Entry::decode(entry)?;
+            let (entry, remaining) = parts::split(rest).ok_or(RegistryError::Malformed)?;
+            rest = remaining;
+            let entry = RegistryEntry::decode(entry)?;
             let id = entry.definition.id();
             if last.replace(id).is_some_and(|last| last >= id) {
                 return Err(RegistryError::Malformed);
             }
-            entry.definition.check().map_err(RegistryError::Bad)?;
+            entry.definition.check().map_err(RegistryError::InvalidDefinition)?;
             if entry.definition.is_default() && (id != registry.default || entry.dropped) {
-                return Err(RegistryError::Bad(BadDefinition::Default));
+                return Err(RegistryError::InvalidDefinition(DefinitionError::Default));
             }
             registry.entries.insert(id, Arc::new(entry));
         }
-        if has_floor {
-            let (floor, left) = parts::split(rest).ok_or(RegistryError::Malformed)?;
-            rest = left;
-            registry.revision_floor =
-                RevisionFloor::decode(floor).ok_or(RegistryError::Malformed)?;
+        if has_min_revision {
+            let (encoded_min_revision, remaining) =
+                parts::split(rest).ok_or(RegistryError::Malformed)?;
+            rest = remaining;
+            registry.min_revision =
+                MinRevision::decode(encoded_min_revision).ok_or(RegistryError::Malformed)?;
         }
         if has_access {
-            let (access, left) = parts::split(rest).ok_or(RegistryError::Malformed)?;
-            rest = left;
-            registry.set_access(Access::decode(access).map_err(RegistryError::Access)?);
+            let (access, remaining) = parts::split(rest).ok_or(RegistryError::Malformed)?;
+            rest = remaining;
+            registry.set_access(AccessControl::decode(access).map_err(RegistryError::Access)?);
         }
         if has_retired {
-            let (retired, left) = parts::split(rest).ok_or(RegistryError::Malformed)?;
-            rest = left;
+            let (retired, remaining) = parts::split(rest).ok_or(RegistryError::Malformed)?;
+            rest = remaining;
             for [id @ .., n] in retired.as_chunks::<17>().0 {
                 registry.retire(BucketId(*id), *n);
             }
@@ -427,121 +451,125 @@ impl Registry {
         }
     }
 
-    /// Takes over one entry, as it was kept by this node.
+    /// Inserts an entry that was loaded from this node's storage.
     ///
     /// # Errors
-    /// It breaks a rule.
-    pub fn restore(&mut self, entry: Entry) -> Result<(), RegistryError> {
-        entry.definition.check().map_err(RegistryError::Bad)?;
+    /// Fails if the entry is invalid.
+    pub fn restore(&mut self, entry: RegistryEntry) -> Result<(), RegistryError> {
+        entry.definition.check().map_err(RegistryError::InvalidDefinition)?;
         let id = entry.definition.id();
         if entry.definition.is_default() && (id != self.default || entry.dropped) {
-            return Err(RegistryError::Bad(BadDefinition::Default));
+            return Err(RegistryError::InvalidDefinition(DefinitionError::Default));
         }
         self.entries.insert(id, Arc::new(entry));
         Ok(())
     }
 
-    /// The first 8 bytes of blake3 over the canonical bytes.
+    /// Returns the first 8 bytes of the BLAKE3 hash of the canonical encoding.
     pub fn digest(&self) -> u64 {
         let hash = blake3::hash(&self.encode());
-        u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("it has 32"))
+        u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
     }
 }
 
-/// Digits of an id that are needed at least behind a name.
+/// The minimum number of ID digits in `name@id`.
 pub const ID_DIGITS_MIN: usize = 8;
 
-/// A name that does not lead to one bucket.
+/// The reason why a name does not resolve to exactly one bucket.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unresolved {
-    /// Nothing of this name.
+pub enum ResolveBucketError {
+    /// No bucket has this name.
     #[error(
-        "there is no bucket `{name}`; `atoll bucket list` shows all, `atoll bucket create {name} --kind KIND` makes it"
+        "there is no bucket `{name}`; list buckets with `atoll bucket list`, or create it \
+             with `atoll bucket create {name} --kind KIND`"
     )]
     Unknown {
-        /// What was asked for.
+        /// The requested name.
         name: String,
     },
-    /// There was one.
-    #[error("the bucket `{name}` was dropped; creating it again makes a new and empty one")]
+    /// The bucket was dropped.
+    #[error("the bucket `{name}` was dropped; creating it again gives a new, empty bucket")]
     Dropped {
-        /// What was asked for.
+        /// The requested name.
         name: String,
     },
-    /// What stands behind the `@` is not the beginning of an id.
+    /// The text after `@` is not a valid ID prefix.
     #[error(
-        "`{text}`: behind the `@` stand {ID_DIGITS_MIN} to 32 hexadecimal digits of the bucket's id, see `atoll bucket list`"
+        "invalid bucket `{text}`: `@` must be followed by {ID_DIGITS_MIN} to 32 hexadecimal \
+             digits of the bucket ID; see `atoll bucket list`"
     )]
-    NoId {
-        /// What was asked for.
+    InvalidId {
+        /// The text to resolve.
         text: String,
     },
-    /// More than one begin so.
-    #[error("`{text}` is the beginning of several ids; give more digits")]
+    /// The ID prefix matches more than one bucket.
+    #[error("`{text}` matches several bucket IDs; specify more digits")]
     Ambiguous {
-        /// What was asked for.
+        /// The text to resolve.
         text: String,
     },
 }
 
-/// A change that is not made.
+/// The reason why a bucket change was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
-    /// It breaks a rule.
+pub enum BucketChangeError {
+    /// The definition is invalid.
     #[error(transparent)]
-    Bad(#[from] BadDefinition),
-    /// The name is taken by something else.
+    Invalid(#[from] DefinitionError),
+    /// A bucket with this name and a different definition exists.
     #[error(
-        "the bucket `{name}` exists already, as {kind} with N={n}; drop it first, alter its properties, or choose another name"
+        "the bucket `{name}` already exists, as {kind} with N={n}; drop it first, alter its \
+             properties, or choose another name"
     )]
     Exists {
         /// The name.
-        name: Name,
-        /// Of what it is.
+        name: BucketName,
+        /// The kind of the existing bucket.
         kind: Kind,
-        /// Its copies.
+        /// The replication factor of the existing bucket.
         n: u8,
     },
-    /// Nobody here has heard of it.
-    #[error("no bucket {id} is known here")]
+    /// This node does not know the bucket.
+    #[error("bucket {id} is unknown to this node")]
     Unknown {
-        /// The id.
+        /// The bucket ID.
         id: BucketId,
     },
-    /// It is gone.
+    /// The bucket was dropped.
     #[error("the bucket `{name}` was dropped")]
     Dropped {
-        /// Its name.
-        name: Name,
+        /// The bucket name.
+        name: BucketName,
     },
-    /// The one bucket that every cluster has.
-    #[error("`{DEFAULT_BUCKET}` cannot be dropped: every cluster has it; delete its keys instead")]
-    DefaultStays,
-    /// No room for one more.
+    /// The default bucket cannot be dropped.
+    #[error("the built-in bucket `{DEFAULT_BUCKET}` cannot be dropped; delete its keys instead")]
+    CannotDropDefault,
+    /// The bucket limit is reached.
     #[error(
-        "a cluster has at most {BUCKETS_MAX} buckets at a time, and remembers {RETIRED_BUCKETS_MAX} that were dropped; drop one, or use an existing one"
+        "bucket limit reached: a cluster has at most {BUCKETS_MAX} live and \
+             {RETIRED_BUCKETS_MAX} dropped buckets; drop a bucket or use an existing one"
     )]
     TooMany,
 }
 
-/// Bytes that are no registry.
+/// An error from decoding a registry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RegistryError {
-    /// Not as we would have written them.
-    #[error("these bytes are no registry of buckets")]
+    /// The encoding is invalid or not canonical.
+    #[error("malformed bucket registry")]
     Malformed,
-    /// Far more than can be.
-    #[error("{count} buckets are more than any registry has")]
+    /// The entry count exceeds the limit.
+    #[error("the bucket registry has {count} entries, which exceeds the limit")]
     TooMany {
-        /// How many.
+        /// The entry count.
         count: u32,
     },
-    /// A definition that cannot be.
-    #[error("a bucket that cannot be: {0}")]
-    Bad(BadDefinition),
-    /// Grants that cannot be.
-    #[error("grants that cannot be: {0}")]
-    Access(BadGrant),
+    /// A definition is invalid.
+    #[error("invalid definition in the bucket registry: {0}")]
+    InvalidDefinition(DefinitionError),
+    /// The access control state is invalid.
+    #[error("invalid grants in the bucket registry: {0}")]
+    Access(GrantError),
 }
 
 #[cfg(test)]

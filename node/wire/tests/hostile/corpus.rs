@@ -1,19 +1,20 @@
-//! What is in the corpus and how it is made: no chance, no clock, the same bytes each time.
+//! Deterministic generation of the corpus files, without randomness or clocks.
 
 use std::{fs, path::PathBuf};
 
 use atoll_antientropy::{
-    Actor, Context, ContextToken, DotNote, Event, Field, FieldChange, Floor, Hybrid, Increment,
-    Kind as ValueKind, Operation, Secret, Stamp, State,
+    Actor, CausalContext, ClusterSecret, ContextToken, CrdtState, DotEvent, DotNote, FieldChange,
+    GcWatermark, HybridTimestamp, Increment, Kind as ValueKind, MapField, Operation, WriteStamp,
 };
 use atoll_ring::{
     ClusterId, INVITATIONS_MAX, MEMBERS_MAX, Member, MemberState, NodeId, Partition, Partitions,
     Quorum, QuorumRequest, VOTERS_MAX, View, ZONE_BYTES_MAX,
 };
 use atoll_wire::{
-    BackupPage, BackupRow, Covered, Dumped, DumpedRow, Explained, Kind, LEGS_NODES_MAX, MoveReport,
-    MovesReport, NodeStatus, PartitionRepair, RepairReport, Shard,
-    collection::encode_floors,
+    BackupPage, BackupRow, CoverageRequest, DumpReply, DumpedRow, ExplainReply,
+    HOP_REPORT_NODES_MAX, MessageKind, MoveReport, MovesReport, NodeStatus, PartitionRepair,
+    RepairReport, Shard,
+    gc::encode_watermarks,
     limits::{
         BATCH_MAX, COMPARE_TAIL_BYTES_MAX, DUMP_ROWS_MAX, DUMP_TAIL_BYTES_MAX, FAULT_LINKS_MAX,
         HEADER_BYTES_MAX, VIEW_TAIL_BYTES_MAX,
@@ -22,7 +23,7 @@ use atoll_wire::{
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-/// Numbers that claim more than anybody has, as LEB128.
+/// Implausibly large numbers, encoded as LEB128.
 pub const HUGE: [&[u8]; 4] = [
     &[0xff, 0xff, 0x01],
     &[0xff, 0xff, 0xff, 0xff, 0x0f],
@@ -30,20 +31,20 @@ pub const HUGE: [&[u8]; 4] = [
     &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01],
 ];
 
-/// What a decoder takes: the golden frames, and one of each state and document.
-pub fn good() -> Vec<(String, Bytes)> {
+/// Returns valid inputs: the golden frames and one example of each state and document.
+pub fn valid_inputs() -> Vec<(String, Bytes)> {
     let golden = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    let mut good: Vec<(String, Bytes)> = fs::read_dir(golden)
-        .expect("the folder is there")
+    let mut inputs: Vec<(String, Bytes)> = fs::read_dir(golden)
+        .expect("the directory exists")
         .map(|file| {
             let file = file.expect("readable");
             let name = file.file_name().into_string().expect("plain names");
             (name, fs::read(file.path()).expect("readable").into())
         })
         .collect();
-    good.sort();
+    inputs.sort();
     let small = |name: &str, bytes: Vec<u8>| (name.to_owned(), Bytes::from(bytes));
-    good.extend([
+    inputs.extend([
         small("context", context(3).encode()),
         small("register", register(2).encode()),
         small("set", set().encode()),
@@ -52,20 +53,20 @@ pub fn good() -> Vec<(String, Bytes)> {
         small("reading", map().read(9_500).encode()),
         small("token", token(&context(3)).as_bytes().to_vec()),
         small("note", note().encode().to_vec()),
-        small("page", Dumped::of(&[row(b"a state"), row(b"")], true).rows.to_vec()),
+        small("page", DumpReply::new(&[row(b"a state"), row(b"")], true).rows.to_vec()),
         small("backup", backup_page()),
-        small("report", RepairReport::of(&[partition(3), partition(1023)]).partitions.to_vec()),
+        small("report", RepairReport::new(&[partition(3), partition(1023)]).partitions.to_vec()),
         small("moves", moves(&[moving(3), moving(1023)])),
         small("covered", covered()),
         small("batch", batch(2)),
-        small("floors", floors(&[3, 1023])),
+        small("watermarks", watermarks(&[3, 1023])),
         small("view", postcard::to_stdvec(&view(4)).expect("in memory")),
         small("view.json", serde_json::to_vec(&view(4)).expect("in memory")),
     ]);
-    good
+    inputs
 }
 
-/// All files that are written by us.
+/// Returns all generated corpus files.
 pub fn entries() -> Vec<(String, Bytes)> {
     let mut all = frames();
     all.extend(states());
@@ -74,23 +75,23 @@ pub fn entries() -> Vec<(String, Bytes)> {
     all.into_iter().map(|(name, bytes)| (name, Bytes::from(bytes))).collect()
 }
 
-type Entries = Vec<(String, Vec<u8>)>;
+type CorpusEntries = Vec<(String, Vec<u8>)>;
 
-fn frames() -> Entries {
-    let write = Kind::Write.number();
-    let lengthy = |length: u32| {
+fn frames() -> CorpusEntries {
+    let write = MessageKind::Write.number();
+    let with_length = |length: u32| {
         let mut frame = frame(write, 0, &[0; 20], &[]);
         frame[..4].copy_from_slice(&length.to_le_bytes());
         frame
     };
-    let changed = |at: usize, byte: u8| {
+    let with_byte = |offset: usize, byte: u8| {
         let mut frame = frame(write, 0, &[0; 20], &[]);
-        frame[at] = byte;
+        frame[offset] = byte;
         frame
     };
     let golden = |name: &str| {
-        let all = good();
-        all.into_iter().find(|(own, _)| own == name).expect("is golden").1.to_vec()
+        let all = valid_inputs();
+        all.into_iter().find(|(candidate, _)| candidate == name).expect("is golden").1.to_vec()
     };
     let header_with = |name: &str, change: fn(&mut Vec<u8>)| {
         let bytes = golden(name);
@@ -106,31 +107,34 @@ fn frames() -> Entries {
         named("frame-empty", vec![]),
         named("frame-all-zeros", vec![0; 64]),
         named("frame-all-ones", vec![0xff; 64]),
-        named("frame-length-0", lengthy(0)),
-        named("frame-length-below-the-least", lengthy(13)),
-        named("frame-length-4-gib", lengthy(u32::MAX)),
+        named("frame-length-0", with_length(0)),
+        named("frame-length-below-the-least", with_length(13)),
+        named("frame-length-4-gib", with_length(u32::MAX)),
         named("frame-length-of-a-frame-behind", {
             let mut two = frame(write, 0, &[0; 20], &[]);
-            let behind = frame(Kind::Ping.number(), 0, &[], &[]);
-            two.extend(behind);
+            let second = frame(MessageKind::Ping.number(), 0, &[], &[]);
+            two.extend(second);
             two
         }),
-        named("frame-version-0", changed(4, 0)),
-        named("frame-version-255", changed(4, 255)),
-        named("frame-kind-0", changed(5, 0)),
-        named("frame-kind-255", changed(5, 255)),
-        named("frame-flags-unknown", changed(7, 0x80)),
-        named("frame-failed-and-no-reply", changed(6, 2)),
-        named("frame-header-past-the-end", changed(16, 21)),
+        named("frame-version-0", with_byte(4, 0)),
+        named("frame-version-255", with_byte(4, 255)),
+        named("frame-kind-0", with_byte(5, 0)),
+        named("frame-kind-255", with_byte(5, 255)),
+        named("frame-flags-unknown", with_byte(7, 0x80)),
+        named("frame-failed-and-no-reply", with_byte(6, 2)),
+        named("frame-header-past-the-end", with_byte(16, 21)),
         named("frame-header-length-65535", {
-            let mut frame = changed(16, 0xff);
+            let mut frame = with_byte(16, 0xff);
             frame[17] = 0xff;
             frame
         }),
         named("frame-header-of-ff", frame(write, 0, &[0xff; 2000], &[])),
         named("frame-in-a-frame-in-a-frame", nested),
         named("frame-in-a-header", frame(write, 0, &golden("write.request.bin"), &[])),
-        named("frame-tail-where-none-belongs", frame(Kind::Ping.number(), 0, &[0; 4], b"tail")),
+        named(
+            "frame-tail-where-none-belongs",
+            frame(MessageKind::Ping.number(), 0, &[0; 4], b"tail"),
+        ),
         named("frame-header-with-a-byte-too-many", header_with("get.request.bin", |h| h.push(0))),
         named("frame-header-cut", header_with("get.request.bin", |h| h.truncate(h.len() / 2))),
         named(
@@ -145,31 +149,31 @@ fn frames() -> Entries {
             }),
         ),
         named("frame-status-of-peers-of-zeros", peers_of_zeros()),
-        named("frame-explain-of-places-of-zeros", places_of_zeros()),
-        named("frame-legs-of-nodes-of-zeros", nodes_of_zeros()),
+        named("frame-explain-of-replicas-of-zeros", replicas_of_zeros()),
+        named("frame-hop-latencies-of-nodes-of-zeros", nodes_of_zeros()),
         named("frame-faults-of-links-of-zeros", links_of_zeros()),
-        named("frame-faults-with-a-chance-that-is-no-number", {
-            let no_number = f64::NAN.to_le_bytes();
-            link_with_drop(&no_number)
+        named("frame-faults-with-nan-probability", {
+            let nan = f64::NAN.to_le_bytes();
+            link_with_drop(&nan)
         }),
-        named("frame-faults-with-a-chance-above-1", link_with_drop(&1.5f64.to_le_bytes())),
-        named("frame-text-that-is-no-text", {
+        named("frame-faults-with-probability-above-1", link_with_drop(&1.5f64.to_le_bytes())),
+        named("frame-invalid-utf8", {
             let header = [&EPOCH[..], &[0, 0, 0, 200], &[0xc0; 200]].concat();
-            frame(Kind::Status.number(), 1, &header, &[])
+            frame(MessageKind::Status.number(), 1, &header, &[])
         }),
     ];
     for (index, huge) in HUGE.iter().enumerate() {
-        for (word, kind, flags) in [
-            ("get", Kind::Get, 1),
-            ("status", Kind::Status, 1),
-            ("explain", Kind::Explain, 1),
-            ("legs", Kind::Legs, 1),
-            ("faults", Kind::Faults, 1),
-            ("failed", Kind::Write, 3),
+        for (label, kind, flags) in [
+            ("get", MessageKind::Get, 1),
+            ("status", MessageKind::Status, 1),
+            ("explain", MessageKind::Explain, 1),
+            ("hop-latencies", MessageKind::HopLatencies, 1),
+            ("faults", MessageKind::Faults, 1),
+            ("failed", MessageKind::Write, 3),
         ] {
             let header = [&EPOCH[..], &huge.repeat(40)].concat();
             all.push(named(
-                &format!("frame-{word}-of-huge-numbers-{index}"),
+                &format!("frame-{label}-of-huge-numbers-{index}"),
                 frame(kind.number(), flags, &header, &[]),
             ));
         }
@@ -177,17 +181,17 @@ fn frames() -> Entries {
     all
 }
 
-fn states() -> Entries {
+fn states() -> CorpusEntries {
     let context_of = |actors: &[u8]| actors.to_vec();
     let wide = {
-        let mut context = Context::new();
+        let mut context = CausalContext::new();
         for counter in 0..7000u64 {
             context.add_interval(Actor::new(1, 0), 2 * counter, 2 * counter + 1);
         }
         context
     };
     let many_actors = {
-        let mut context = Context::new();
+        let mut context = CausalContext::new();
         for node in 0..1000 {
             context.add_interval(Actor::new(node, 0), 0, 1);
         }
@@ -208,7 +212,7 @@ fn states() -> Entries {
         named("context-number-overlong", vec![1, 0x81, 0x00, 0, 1, 0, 4]),
         named("register-nothing", vec![1, 0, 0]),
         named("register-siblings-of-4-bytes", {
-            let mut context = Context::new();
+            let mut context = CausalContext::new();
             context.add_interval(Actor::new(1, 0), 0, 100);
             let mut bytes = vec![1];
             bytes.extend(context.encode());
@@ -258,7 +262,7 @@ fn states() -> Entries {
     all
 }
 
-fn views() -> Entries {
+fn views() -> CorpusEntries {
     let document = || serde_json::to_value(view(4)).expect("in memory");
     let with = |name: &str, change: &dyn Fn(&mut Value)| {
         let mut document = document();
@@ -267,7 +271,7 @@ fn views() -> Entries {
     };
     let text = String::from_utf8(serde_json::to_vec(&view(4)).expect("in memory")).expect("text");
     let binary = view(4).encode();
-    let (head, member) = (&binary[..MEMBERS_AT], &binary[MEMBERS_AT + 1..][..MEMBER_BYTES]);
+    let (head, member) = (&binary[..MEMBERS_OFFSET], &binary[MEMBERS_OFFSET + 1..][..MEMBER_BYTES]);
     let mut all = vec![
         with("epoch-0", &|d| d["epoch"] = json!(0)),
         with("epoch-below-0", &|d| d["epoch"] = json!(-1)),
@@ -317,7 +321,7 @@ fn views() -> Entries {
         named("view-of-4097-members", {
             let mut bytes = head.to_vec();
             bytes.extend([0x81, 0x20]);
-            bytes.extend(member.repeat(260)); // and then it ends
+            bytes.extend(member.repeat(260)); // The list is truncated.
             framed(&bytes)
         }),
         named("view-cut", framed(&binary[..binary.len() - 5])),
@@ -339,37 +343,38 @@ fn views() -> Entries {
 
 fn moving(partition: u16) -> MoveReport {
     let keys = (1, 2);
-    let (joins, done, waits_for) = (true, false, Some(7));
-    MoveReport { partition, session: 5, joins, keys, bytes: 3, done, waits_for }
+    let (is_joining, done, waits_for) = (true, false, Some(7));
+    MoveReport { partition, session: 5, is_joining, keys, bytes: 3, done, waits_for }
 }
 
 fn moves(list: &[MoveReport]) -> Vec<u8> {
-    MovesReport::default().with(list).moves.to_vec()
+    MovesReport::default().with_moves(list).moves.to_vec()
 }
 
 fn covered() -> Vec<u8> {
-    Covered::of(0, [(&b"a row"[..], [1; 16]), (b"", [2; 16])]).rows.to_vec()
+    CoverageRequest::new(0, [(&b"a row"[..], [1; 16]), (b"", [2; 16])]).rows.to_vec()
 }
 
 fn batch(frames: usize) -> Vec<u8> {
-    frame(Kind::Fetch.number(), 0, &[0; 20], &[]).repeat(frames)
+    frame(MessageKind::Fetch.number(), 0, &[0; 20], &[]).repeat(frames)
 }
 
-fn floors(partitions: &[u16]) -> Vec<u8> {
-    let shard = |at: &u16| Shard { partition: Partition(*at), copies: 3 };
-    let encoded = |shard| encode_floors(&[(shard, Floor::above(&context(2)))].into());
+fn watermarks(partitions: &[u16]) -> Vec<u8> {
+    let shard = |partition: &u16| Shard { partition: Partition(*partition), copies: 3 };
+    let encoded = |shard| encode_watermarks(&[(shard, GcWatermark::covering(&context(2)))].into());
     partitions.iter().map(shard).flat_map(encoded).collect()
 }
 
 fn backup_page() -> Vec<u8> {
     let row = |row: &'static str| BackupRow { space: 2, row: row.into(), value: "value".into() };
-    BackupPage::default().with(&[row("a"), row("another")]).rows.to_vec()
+    BackupPage::default().with_rows(&[row("a"), row("another")]).rows.to_vec()
 }
 
-/// Pages of dumps, reports of repair and of moves, rows that somebody asks about, batches and floors.
-fn lists() -> Entries {
-    let page = |rows: &[DumpedRow]| Dumped::of(rows, true).rows.to_vec();
-    let report = |partitions: &[PartitionRepair]| RepairReport::of(partitions).partitions.to_vec();
+/// Returns malformed dump pages, repair and move reports, coverage requests, batches and
+/// watermarks.
+fn lists() -> CorpusEntries {
+    let page = |rows: &[DumpedRow]| DumpReply::new(rows, true).rows.to_vec();
+    let report = |partitions: &[PartitionRepair]| RepairReport::new(partitions).partitions.to_vec();
     let rows = [row(b"a state"), row(b"another")];
     let mut all = vec![
         named("page-of-rows-of-zeros", vec![0; 500]),
@@ -388,10 +393,13 @@ fn lists() -> Entries {
         named("covered-row-past-the-end", [&[0xff, 0xff][..], &[0; 40]].concat()),
         named("covered-of-zeros", vec![0; 180]),
         named("batch-cut", batch(2)[..batch(2).len() - 1].to_vec()),
-        named("batch-in-a-batch", frame(Kind::Batch.number(), 0, &[0; 4], &batch(2)).repeat(2)),
-        named("floors-not-in-order", floors(&[2, 1])),
-        named("floors-one-shard-twice", floors(&[2, 2])),
-        named("floors-cut", floors(&[2, 3])[..25].to_vec()),
+        named(
+            "batch-in-a-batch",
+            frame(MessageKind::Batch.number(), 0, &[0; 4], &batch(2)).repeat(2),
+        ),
+        named("watermarks-not-in-order", watermarks(&[2, 1])),
+        named("watermarks-one-shard-twice", watermarks(&[2, 2])),
+        named("watermarks-cut", watermarks(&[2, 3])[..25].to_vec()),
     ];
     for (index, huge) in HUGE.iter().enumerate() {
         let row = part(&[huge, &[0; 40][..]].concat());
@@ -401,27 +409,31 @@ fn lists() -> Entries {
             part(&[&[0, 0, 1][..], huge, &[0; 40]].concat()),
         ));
         all.push(named(&format!("report-of-huge-{index}"), part(&huge.repeat(6))));
-        all.push(named(&format!("floors-of-huge-{index}"), part(&[&[1, 3][..], huge].concat())));
+        all.push(named(
+            &format!("watermarks-of-huge-{index}"),
+            part(&[&[1, 3][..], huge].concat()),
+        ));
         all.push(named(&format!("moves-of-huge-{index}"), part(&huge.repeat(8))));
     }
     all
 }
 
-/// Lists as long as a frame may carry, of the smallest rows, and who takes them.
+/// Returns the longest lists that fit in a frame, made of minimal rows, with the decoders that
+/// accept each.
 pub fn longest_lists() -> [(&'static str, Bytes, &'static str); 9] {
-    let zeros = |rows: usize| Bytes::from(vec![0; 4 * rows]); // parts without a field
+    let zeros = |rows: usize| Bytes::from(vec![0; 4 * rows]); // Empty parts.
     let every = (0..=u16::MAX).map(partition).collect::<Vec<_>>();
-    let again = [&RepairReport::of(&every).partitions[..], &[0; 4]].concat();
+    let again = [&RepairReport::new(&every).partitions[..], &[0; 4]].concat();
     [
-        ("rows without end", zeros(DUMP_TAIL_BYTES_MAX / 4), "-"),
+        ("too many rows", zeros(DUMP_TAIL_BYTES_MAX / 4), "-"),
         ("a full page", zeros(DUMP_ROWS_MAX), "page"),
         (
             "a full page of a backup",
             [0, 0, 1, 0, 0, 0, 0, 7].repeat(DUMP_ROWS_MAX).into(),
             "backup",
         ),
-        // each row says its own length, and what is in it may be fewer fields or more
-        ("every partition", RepairReport::of(&every).partitions, "report moves"),
+        // Each row is length-prefixed, so it may decode as a type with fewer or more fields.
+        ("every partition", RepairReport::new(&every).partitions, "report moves"),
         ("every partition and one more", again.into(), "-"),
         (
             "every partition moves",
@@ -430,22 +442,23 @@ pub fn longest_lists() -> [(&'static str, Bytes, &'static str); 9] {
         ),
         ("a full batch", batch(BATCH_MAX).into(), "batch"),
         ("a batch with one too many", batch(BATCH_MAX + 1).into(), "-"),
-        ("rows of nothing", vec![0; COMPARE_TAIL_BYTES_MAX / 18 * 18].into(), "covered"),
+        ("empty rows", vec![0; COMPARE_TAIL_BYTES_MAX / 18 * 18].into(), "covered"),
     ]
 }
 
-/// Documents as large as a frame may carry, of what costs most in memory. Too large for files.
+/// Returns maximum-size documents with the worst-case memory expansion. They are too large to store
+/// as files.
 pub fn largest() -> Vec<(&'static str, Bytes)> {
     let binary = view(4).encode();
-    let head = &binary[..MEMBERS_AT];
+    let head = &binary[..MEMBERS_OFFSET];
     let count = |number: usize| postcard::to_stdvec(&number).expect("in memory");
-    let room = VIEW_TAIL_BYTES_MAX - 100;
-    let pairs = room / 8;
+    let capacity = VIEW_TAIL_BYTES_MAX - 100;
+    let pairs = capacity / 8;
     let json = |list: &str, entry: &str| {
         let entries = vec![entry; (4 << 20) / (entry.len() + 1)].join(",");
         Bytes::from(format!("{{\"{list}\":[{entries}]}}"))
     };
-    // All that comes before the moves, which are none: two lists of no entries end a view.
+    // Everything before the moves. An encoded view without moves ends with two empty lists.
     let mut moving = binary[..binary.len() - 2].to_vec();
     moving.extend(count(pairs));
     for partition in 0..pairs {
@@ -453,11 +466,11 @@ pub fn largest() -> Vec<(&'static str, Bytes)> {
         moving.extend([3, 1, 2, 4]);
     }
     let most = [&head[..18], &[0x80, 0x80, 0x04], &head[19..], &[0; 4]].concat();
-    let empty = [most, count(room), vec![0; room]].concat();
+    let empty = [most, count(capacity), vec![0; capacity]].concat();
     vec![
-        ("members without end", view_of_members(room / (MEMBER_BYTES + 3)).into()),
-        ("empty owner lists without end", framed(&empty).into()),
-        ("moves without end", framed(&moving).into()),
+        ("too many members", view_of_members(capacity / (MEMBER_BYTES + 3)).into()),
+        ("too many empty owner lists", framed(&empty).into()),
+        ("too many moves", framed(&moving).into()),
         ("json of empty owner lists", json("owners", "[]")),
         ("json of epochs", json("last_changed", "1")),
         ("json of members", {
@@ -468,7 +481,7 @@ pub fn largest() -> Vec<(&'static str, Bytes)> {
     ]
 }
 
-/// A good view with as many partitions as there can be, each of which moves.
+/// Returns a valid view with the maximum number of partitions, all of which are moving.
 pub fn largest_view() -> Vec<u8> {
     let mut document = serde_json::to_value(view(4)).expect("in memory");
     document["partitions"] = json!(1 << 16);
@@ -481,35 +494,35 @@ pub fn largest_view() -> Vec<u8> {
     postcard::to_stdvec(&view).expect("in memory")
 }
 
-/// A view that is good but for the number of its members.
+/// Returns a view with the given number of members that is otherwise valid.
 pub fn view_of_members(members: usize) -> Vec<u8> {
     let binary = view(4).encode();
-    let rest_at = MEMBERS_AT + 1 + 4 * MEMBER_BYTES;
-    let mut bytes = binary[..MEMBERS_AT].to_vec();
+    let rest_at = MEMBERS_OFFSET + 1 + 4 * MEMBER_BYTES;
+    let mut bytes = binary[..MEMBERS_OFFSET].to_vec();
     bytes.extend(postcard::to_stdvec(&members).expect("in memory"));
     for id in 1..=members {
         bytes.extend(postcard::to_stdvec(&id).expect("in memory"));
-        bytes.extend(&binary[MEMBERS_AT + 2..][..MEMBER_BYTES - 1]);
+        bytes.extend(&binary[MEMBERS_OFFSET + 2..][..MEMBER_BYTES - 1]);
     }
     bytes.extend(&binary[rest_at..]);
     framed(&bytes)
 }
 
-/// The bytes of a view with their length in front, as messages have them.
+/// Prefixes an encoded view with its length, as in messages.
 fn framed(view: &[u8]) -> Vec<u8> {
     [&postcard::to_stdvec(&view.len()).expect("in memory")[..], view].concat()
 }
 
-/// Format, cluster, epoch, partitions, replicas and the buckets' N come before the members.
-const MEMBERS_AT: usize = 1 + 16 + 4;
-/// The first member of [`view`].
+/// The offset of the members, after the format, cluster, epoch, partitions, replicas and bucket N.
+const MEMBERS_OFFSET: usize = 1 + 16 + 4;
+/// The encoded size of the first member of [`view`].
 const MEMBER_BYTES: usize = 21;
 
 fn named(name: &str, bytes: Vec<u8>) -> (String, Vec<u8>) {
     (name.to_owned(), bytes)
 }
 
-/// A frame put together by hand, without any of the checks.
+/// Builds a frame without any validation.
 fn frame(kind: u8, flags: u16, header: &[u8], tail: &[u8]) -> Vec<u8> {
     let length = u32::try_from(14 + header.len() + tail.len()).expect("short");
     let header_length = u16::try_from(header.len()).expect("short");
@@ -528,20 +541,20 @@ fn header_of(frame: &[u8]) -> Vec<u8> {
     frame[18..18 + length].to_vec()
 }
 
-/// The most that a header can make of itself: peers of five bytes each.
+/// Returns the header with the worst-case memory expansion: peers of five bytes each.
 fn peers_of_zeros() -> Vec<u8> {
     let status = postcard::to_stdvec(&NodeStatus::default()).expect("in memory");
     let head = [&EPOCH[..], &status].concat();
-    let head = &head[..head.len() - 6]; // without the count of peers, and what follows them
+    let head = &head[..head.len() - 6]; // Omit the peer count and the fields after it.
     let peers = (HEADER_BYTES_MAX - head.len() - 3 - 5) / 5;
     let count = postcard::to_stdvec(&peers).expect("in memory");
-    frame(Kind::Status.number(), 1, &[head, &count, &vec![0; peers * 5 + 5]].concat(), &[])
+    frame(MessageKind::Status.number(), 1, &[head, &count, &vec![0; peers * 5 + 5]].concat(), &[])
 }
 
-/// As many replicas as fit, of seven bytes each: more than are read.
-fn places_of_zeros() -> Vec<u8> {
-    let quorum = Quorum::new(&QuorumRequest::default(), 3).expect("as usual");
-    let explained = Explained {
+/// Returns a header filled with 7-byte replica entries, which exceeds the decoder's limit.
+fn replicas_of_zeros() -> Vec<u8> {
+    let quorum = Quorum::new(&QuorumRequest::default(), 3).expect("a valid quorum");
+    let explained = ExplainReply {
         node: 0,
         token: 0,
         partition: 0,
@@ -551,52 +564,63 @@ fn places_of_zeros() -> Vec<u8> {
         owners: Vec::new(),
         joining: None,
         fallbacks: Vec::new(),
-        places: Vec::new(),
+        replicas: Vec::new(),
     };
     let explained = postcard::to_stdvec(&explained).expect("in memory");
     let head = [&EPOCH[..], &explained].concat();
-    let head = &head[..head.len() - 1]; // without the count of places
-    let places = (HEADER_BYTES_MAX - head.len() - 3) / 7;
-    let count = postcard::to_stdvec(&places).expect("in memory");
-    frame(Kind::Explain.number(), 1, &[head, &count, &vec![0; places * 7]].concat(), &[])
+    let head = &head[..head.len() - 1]; // Omit the replica count.
+    let replicas = (HEADER_BYTES_MAX - head.len() - 3) / 7;
+    let count = postcard::to_stdvec(&replicas).expect("in memory");
+    frame(MessageKind::Explain.number(), 1, &[head, &count, &vec![0; replicas * 7]].concat(), &[])
 }
 
-/// One node more than is read, of four bytes each.
+/// Returns a report with one 4-byte node entry more than the limit.
 fn nodes_of_zeros() -> Vec<u8> {
-    let nodes = LEGS_NODES_MAX + 1;
+    let nodes = HOP_REPORT_NODES_MAX + 1;
     let count = postcard::to_stdvec(&nodes).expect("in memory");
-    frame(Kind::Legs.number(), 1, &[&EPOCH[..], &count, &vec![0; nodes * 4]].concat(), &[])
+    frame(
+        MessageKind::HopLatencies.number(),
+        1,
+        &[&EPOCH[..], &count, &vec![0; nodes * 4]].concat(),
+        &[],
+    )
 }
 
-/// One link more than is read, of ten bytes each.
+/// Returns a fault list with one 10-byte link more than the limit.
 fn links_of_zeros() -> Vec<u8> {
     let links = FAULT_LINKS_MAX + 1;
     let count = postcard::to_stdvec(&links).expect("in memory");
     let rest = vec![0; links * LINK_BYTES + 4];
-    frame(Kind::Faults.number(), 1, &[&NO_FAULTS_BEFORE_LINKS, &count[..], &rest].concat(), &[])
+    frame(
+        MessageKind::Faults.number(),
+        1,
+        &[&NO_FAULTS_BEFORE_LINKS, &count[..], &rest].concat(),
+        &[],
+    )
 }
 
-/// A list with one link, whose chance of loss has these bytes.
-fn link_with_drop(chance: &[u8; 8]) -> Vec<u8> {
-    // peer, name, cut, and that there is a chance; behind it the other six that are not there, and the rest of the list
-    let link = [&[0, 0, 0, 1][..], chance, &[0; 6]].concat();
+/// Returns a fault list with one link whose drop probability has the given bytes.
+fn link_with_drop(probability: &[u8; 8]) -> Vec<u8> {
+    // Peer, name, cut and the `Some` tag of the probability, followed by six absent fields and the
+    // rest of the list.
+    let link = [&[0, 0, 0, 1][..], probability, &[0; 6]].concat();
     let header = [&NO_FAULTS_BEFORE_LINKS[..], &[1], &link, &[0; 4]].concat();
-    frame(Kind::Faults.number(), 1, &header, &[])
+    frame(MessageKind::Faults.number(), 1, &header, &[])
 }
 
 /// The epoch 0 as the first part of a reply's header.
 const EPOCH: [u8; 5] = [1, 0, 0, 0, 0];
 
-/// The epoch, then seed, free bytes, when, and hold.
+/// The epoch, followed by `seed`, `free_bytes`, `free_bytes_when` and `hold`.
 const NO_FAULTS_BEFORE_LINKS: [u8; 9] = [1, 0, 0, 0, 0, 0, 0, 0, 0];
 
-/// A part of a message, with its length.
+/// Encodes a length-prefixed message part.
 fn part(fields: &[u8]) -> Vec<u8> {
     let length = u32::try_from(fields.len()).expect("short");
     [&length.to_le_bytes()[..], fields].concat()
 }
 
-/// A link that says nothing, as short as it is written.
+/// The encoded size of a link with no faults.
 const LINK_BYTES: usize = 10;
 
 fn row(state: &'static [u8]) -> DumpedRow {
@@ -604,7 +628,7 @@ fn row(state: &'static [u8]) -> DumpedRow {
         row: Bytes::from_static(b"row"),
         key: Bytes::from_static(b"key"),
         hint_for: Some(3),
-        in_doubt: true,
+        unverified: true,
         state: Some(Bytes::from_static(state)),
     }
 }
@@ -612,16 +636,16 @@ fn row(state: &'static [u8]) -> DumpedRow {
 fn partition(partition: u16) -> PartitionRepair {
     PartitionRepair {
         partition,
-        agreed_ms_ago: u64::MAX,
-        in_doubt: true,
+        in_sync_ms_ago: u64::MAX,
+        unverified: true,
         keys_repaired: 1,
         bytes: 2,
         backlog: 3,
     }
 }
 
-fn context(actors: u32) -> Context {
-    let mut context = Context::new();
+fn context(actors: u32) -> CausalContext {
+    let mut context = CausalContext::new();
     for node in 1..=actors {
         context.add_interval(Actor::new(node, 0), 0, 4);
         context.add_interval(Actor::new(node, 0), 6, 300);
@@ -629,33 +653,36 @@ fn context(actors: u32) -> Context {
     context
 }
 
-fn register(siblings: u32) -> State {
-    let mut register = State::unknown(ValueKind::Register);
+fn register(siblings: u32) -> CrdtState {
+    let mut register = CrdtState::unknown(ValueKind::Register);
     for node in 1..=siblings {
-        let event = Event { actor: Actor::new(node, 0), after: 300, counter: 305 };
-        register.join(State::put(&context(1), event, Bytes::from_static(b"tea")));
+        let event = DotEvent { actor: Actor::new(node, 0), after: 300, counter: 305 };
+        register.join(CrdtState::put(&context(1), event, Bytes::from_static(b"tea")));
     }
     register
 }
 
-fn state(operation: &Operation, kind: ValueKind) -> State {
-    let event = Event { actor: Actor::new(1, 0), after: 4, counter: 7 };
-    let stamp = Stamp { event, at: Hybrid::of(9_000, 1), wall_ms: 9_000, operation: 77 };
-    State::unknown(kind).change(operation, None, &stamp).expect("it suits the kind")
+fn state(operation: &Operation, kind: ValueKind) -> CrdtState {
+    let event = DotEvent { actor: Actor::new(1, 0), after: 4, counter: 7 };
+    let stamp =
+        WriteStamp { event, at: HybridTimestamp::new(9_000, 1), wall_ms: 9_000, operation: 77 };
+    CrdtState::unknown(kind)
+        .change(operation, None, &stamp)
+        .expect("the operation matches the kind")
 }
 
-fn set() -> State {
+fn set() -> CrdtState {
     state(&Operation::Add(vec!["tea".into(), "milk".into()]), ValueKind::Set)
 }
 
-fn map() -> State {
+fn map() -> CrdtState {
     state(&update(), ValueKind::Map)
 }
 
-/// A change of a field of every kind, one of them in a map of its own.
+/// Returns a map update with a field of every kind, including a nested map.
 fn update() -> Operation {
     let field = |name: &'static str, kind, operation| {
-        (Field { name: name.into(), kind }, FieldChange::Change(operation))
+        (MapField { name: name.into(), kind }, FieldChange::Change(operation))
     };
     let put =
         |value: &'static str| Operation::Put { value: value.into(), expires_ms: Some(10_000) };
@@ -676,8 +703,8 @@ fn update() -> Operation {
     ])
 }
 
-fn token(context: &Context) -> ContextToken {
-    ContextToken::seal(&Secret([0; 32]), &[0; 16], &[0; 16], b"key", context)
+fn token(context: &CausalContext) -> ContextToken {
+    ContextToken::seal(&ClusterSecret([0; 32]), &[0; 16], &[0; 16], b"key", context)
 }
 
 fn note() -> DotNote {

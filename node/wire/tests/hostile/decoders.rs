@@ -1,11 +1,13 @@
-//! All decoders, what they may do with any bytes, and how much memory they may take for that.
+//! The decoders under test, with their round-trip checks and memory limits.
 
-use atoll_antientropy::{Context, ContextToken, DotNote, Operation, Reading, Secret, State};
+use atoll_antientropy::{
+    CausalContext, ClusterSecret, ContextToken, CrdtState, DotNote, Operation, ReadValue,
+};
 use atoll_ring::{MEMBERS_MAX, View};
 use atoll_wire::{
-    BackupPage, Batch, Covered, Dumped, Frame, MovesReport, RepairReport,
-    collection::{decode_floors, encode_floors},
-    frame::{Head, encode_reply, encode_request, peek_length},
+    BackupPage, CoverageRequest, DumpReply, Frame, InternodeBatch, MovesReport, RepairReport,
+    frame::{FramePrefix, encode_reply, encode_request, peek_length},
+    gc::{decode_watermarks, encode_watermarks},
     limits::{BATCH_MAX, DUMP_ROWS_MAX, HEADER_MEMORY_BYTES_MAX},
 };
 use bytes::Bytes;
@@ -14,35 +16,40 @@ use peak_alloc::PeakAlloc;
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 
-/// Shows the bytes to every decoder and says who took them, by name; `-` if nobody did.
-pub fn feed(what: &str, bytes: &Bytes) -> String {
-    let mut takers = Vec::new();
+/// Runs every decoder on the bytes. Returns the names of those that accept them, or `-` if none
+/// does.
+pub fn feed(label: &str, bytes: &Bytes) -> String {
+    let mut accepted_by = Vec::new();
     for decoder in DECODERS {
-        // what it costs to read, and not what the test does with it afterwards
+        // Measure only the decoding, not the round-trip check.
         let before = MEMORY.current_usage();
         MEMORY.reset_peak_usage();
         (decoder.read)(bytes);
         let peak = MEMORY.peak_usage().saturating_sub(before);
-        let most = (decoder.memory_max)(bytes.len()) + HARNESS_BYTES;
-        assert!(peak <= most, "{what}: {} took {peak} bytes, {most} are its most", decoder.name);
-        if (decoder.again)(bytes) {
-            takers.push(decoder.name);
+        let limit = (decoder.memory_max)(bytes.len()) + HARNESS_BYTES;
+        assert!(
+            peak <= limit,
+            "{label}: decoder {} used {peak} bytes, exceeding its limit of {limit}",
+            decoder.name
+        );
+        if (decoder.round_trip)(bytes) {
+            accepted_by.push(decoder.name);
         }
     }
-    if takers.is_empty() { "-".into() } else { takers.join(" ") }
+    if accepted_by.is_empty() { "-".into() } else { accepted_by.join(" ") }
 }
 
-/// What the thread that runs the tests may take at the same time.
+/// An allowance for concurrent allocations by the test harness thread.
 const HARNESS_BYTES: usize = 32 << 10;
 
 struct Decoder {
     name: &'static str,
-    /// Reads, and drops what it read.
+    /// Decodes the input and drops the result.
     read: fn(&Bytes),
-    /// Most bytes of memory for an input of this length.
+    /// Returns the memory limit in bytes for an input of this length.
     memory_max: fn(usize) -> usize,
-    /// Reads, writes, and reads again; false if the bytes were refused.
-    again: fn(&Bytes) -> bool,
+    /// Decodes, re-encodes and decodes again. Returns false if the input is rejected.
+    round_trip: fn(&Bytes) -> bool,
 }
 
 const DECODERS: &[Decoder] = &[
@@ -50,16 +57,18 @@ const DECODERS: &[Decoder] = &[
         name: "request",
         read: |bytes| drop(Frame::parse(bytes).map(|frame| frame.request())),
         memory_max: |_| HEADER_MEMORY_BYTES_MAX,
-        again: |bytes| {
-            let (peeked, head) = (peek_length(bytes), Head::peek(bytes));
+        round_trip: |bytes| {
+            let (peeked, head) = (peek_length(bytes), FramePrefix::peek(bytes));
             let Ok(frame) = Frame::parse(bytes) else { return false };
-            let head = head.expect("a frame has a head").expect("all of it");
+            let head = head.expect("a valid prefix").expect("a complete prefix");
             assert_eq!(peeked, Ok(Some(bytes.len())));
             assert_eq!((head.kind, head.reply, head.id), (frame.kind, frame.reply, frame.id));
             assert_eq!((head.length, frame.length()), (bytes.len(), bytes.len()));
             let Ok((envelope, request)) = frame.request() else { return false };
-            let written = encode_request(frame.id, &envelope, &request).expect("was sent").concat();
-            let second = Frame::parse(&written.into()).expect("our own");
+            let written = encode_request(frame.id, &envelope, &request)
+                .expect("a decoded request is encodable")
+                .concat();
+            let second = Frame::parse(&written.into()).expect("a valid frame");
             assert_eq!(second.request(), Ok((envelope, request)));
             true
         },
@@ -68,35 +77,36 @@ const DECODERS: &[Decoder] = &[
         name: "reply",
         read: |bytes| drop(Frame::parse(bytes).map(|frame| frame.reply())),
         memory_max: |_| HEADER_MEMORY_BYTES_MAX,
-        again: |bytes| {
+        round_trip: |bytes| {
             let Ok(frame) = Frame::parse(bytes) else { return false };
             let Ok((epoch, reply)) = frame.reply() else { return false };
-            let written = encode_reply(frame.kind, frame.id, epoch, &reply).expect("was sent");
-            let second = Frame::parse(&written.concat().into()).expect("our own");
+            let written = encode_reply(frame.kind, frame.id, epoch, &reply)
+                .expect("a decoded reply is encodable");
+            let second = Frame::parse(&written.concat().into()).expect("a valid frame");
             assert_eq!(second.reply(), Ok((epoch, reply)));
             true
         },
     },
     Decoder {
         name: "batch",
-        read: |bytes| drop(Batch { requests: bytes.clone() }.read()),
-        memory_max: |_| 3 * size_of::<Frame>() * BATCH_MAX, // the frames are slices
-        again: |bytes| match (Batch { requests: bytes.clone() }).read() {
+        read: |bytes| drop(InternodeBatch { requests: bytes.clone() }.decode_frames()),
+        memory_max: |_| 3 * size_of::<Frame>() * BATCH_MAX, // The frames are slices of the input.
+        round_trip: |bytes| match (InternodeBatch { requests: bytes.clone() }).decode_frames() {
             Some(frames) => {
                 assert_eq!(frames.iter().map(Frame::length).sum::<usize>(), bytes.len());
                 frames.iter().for_each(|frame| drop((frame.request(), frame.reply())));
-                frames.len() > 1 // one alone has the verdicts above
+                frames.len() > 1 // A single frame is covered by the decoders above.
             }
             None => false,
         },
     },
     Decoder {
-        name: "floors",
-        read: |bytes| drop(decode_floors(bytes)),
+        name: "watermarks",
+        read: |bytes| drop(decode_watermarks(bytes)),
         memory_max: state_memory_max,
-        again: |bytes| match decode_floors(bytes) {
-            Some(floors) => {
-                assert_eq!(decode_floors(&encode_floors(&floors)), Some(floors));
+        round_trip: |bytes| match decode_watermarks(bytes) {
+            Some(watermarks) => {
+                assert_eq!(decode_watermarks(&encode_watermarks(&watermarks)), Some(watermarks));
                 !bytes.is_empty()
             }
             None => false,
@@ -104,11 +114,11 @@ const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "page",
-        read: |bytes| drop(Dumped { more: false, rows: bytes.clone() }.read()),
+        read: |bytes| drop(DumpReply { more: false, rows: bytes.clone() }.decode_rows()),
         memory_max: page_memory_max,
-        again: |bytes| match (Dumped { more: false, rows: bytes.clone() }).read() {
+        round_trip: |bytes| match (DumpReply { more: false, rows: bytes.clone() }).decode_rows() {
             Some(rows) => {
-                assert_eq!(Dumped::of(&rows, false).read(), Some(rows));
+                assert_eq!(DumpReply::new(&rows, false).decode_rows(), Some(rows));
                 true
             }
             None => false,
@@ -116,11 +126,11 @@ const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "backup",
-        read: |bytes| drop(backup(bytes).read()),
+        read: |bytes| drop(backup(bytes).decode_rows()),
         memory_max: backup_memory_max,
-        again: |bytes| match backup(bytes).read() {
+        round_trip: |bytes| match backup(bytes).decode_rows() {
             Some(rows) => {
-                assert_eq!(BackupPage::default().with(&rows).rows, *bytes);
+                assert_eq!(BackupPage::default().with_rows(&rows).rows, *bytes);
                 true
             }
             None => false,
@@ -128,11 +138,11 @@ const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "report",
-        read: |bytes| drop(RepairReport { partitions: bytes.clone() }.read()),
+        read: |bytes| drop(RepairReport { partitions: bytes.clone() }.decode_partitions()),
         memory_max: report_memory_max,
-        again: |bytes| match (RepairReport { partitions: bytes.clone() }).read() {
+        round_trip: |bytes| match (RepairReport { partitions: bytes.clone() }).decode_partitions() {
             Some(partitions) => {
-                assert_eq!(RepairReport::of(&partitions).read(), Some(partitions));
+                assert_eq!(RepairReport::new(&partitions).decode_partitions(), Some(partitions));
                 true
             }
             None => false,
@@ -140,11 +150,11 @@ const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "moves",
-        read: |bytes| drop(moves(bytes).read()),
+        read: |bytes| drop(moves(bytes).decode_moves()),
         memory_max: moves_memory_max,
-        again: |bytes| match moves(bytes).read() {
+        round_trip: |bytes| match moves(bytes).decode_moves() {
             Some(read) => {
-                assert_eq!(MovesReport::default().with(&read).read(), Some(read));
+                assert_eq!(MovesReport::default().with_moves(&read).decode_moves(), Some(read));
                 true
             }
             None => false,
@@ -152,12 +162,14 @@ const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "covered",
-        read: |bytes| drop(Covered { partition: 0, rows: bytes.clone() }.read()),
+        read: |bytes| drop(CoverageRequest { partition: 0, rows: bytes.clone() }.decode_rows()),
         memory_max: covered_memory_max,
-        again: |bytes| match (Covered { partition: 0, rows: bytes.clone() }).read() {
+        round_trip: |bytes| match (CoverageRequest { partition: 0, rows: bytes.clone() })
+            .decode_rows()
+        {
             Some(rows) => {
                 let pairs = rows.iter().map(|(row, digest)| (&row[..], *digest));
-                assert_eq!(Covered::of(0, pairs).rows, *bytes);
+                assert_eq!(CoverageRequest::new(0, pairs).rows, *bytes);
                 true
             }
             None => false,
@@ -165,9 +177,9 @@ const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "state",
-        read: |bytes| drop(State::decode(bytes)),
+        read: |bytes| drop(CrdtState::decode(bytes)),
         memory_max: nested_memory_max,
-        again: |bytes| match State::decode(bytes) {
+        round_trip: |bytes| match CrdtState::decode(bytes) {
             Ok(state) => {
                 assert_eq!(state.encode()[..], bytes[..], "{state:?}");
                 true
@@ -179,7 +191,7 @@ const DECODERS: &[Decoder] = &[
         name: "operation",
         read: |bytes| drop(Operation::decode(bytes)),
         memory_max: operation_memory_max,
-        again: |bytes| match Operation::decode(bytes) {
+        round_trip: |bytes| match Operation::decode(bytes) {
             Ok(operation) => {
                 assert_eq!(operation.encode()[..], bytes[..], "{operation:?}");
                 true
@@ -189,9 +201,9 @@ const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "reading",
-        read: |bytes| drop(Reading::decode(bytes)),
+        read: |bytes| drop(ReadValue::decode(bytes)),
         memory_max: nested_memory_max,
-        again: |bytes| match Reading::decode(bytes) {
+        round_trip: |bytes| match ReadValue::decode(bytes) {
             Ok(reading) => {
                 assert_eq!(reading.encode()[..], bytes[..], "{reading:?}");
                 true
@@ -201,9 +213,9 @@ const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "context",
-        read: |bytes| drop(Context::decode(bytes)),
+        read: |bytes| drop(CausalContext::decode(bytes)),
         memory_max: state_memory_max,
-        again: |bytes| match Context::decode(bytes) {
+        round_trip: |bytes| match CausalContext::decode(bytes) {
             Ok(context) => {
                 assert_eq!(context.encode()[..], bytes[..], "{context}");
                 true
@@ -215,13 +227,13 @@ const DECODERS: &[Decoder] = &[
         name: "token",
         read: |bytes| {
             let token = ContextToken::from(bytes.clone());
-            drop((token.peek(), token.open(&Secret([0; 32]), &[0; 16], &[0; 16], b"key")));
+            drop((token.peek(), token.open(&ClusterSecret([0; 32]), &[0; 16], &[0; 16], b"key")));
         },
-        // a token is looked at only up to the length that 1024 intervals could have
+        // A token is only parsed up to the size of 1024 intervals.
         memory_max: |length| state_memory_max(length.min(64 << 10)),
-        again: |bytes| {
+        round_trip: |bytes| {
             let token = ContextToken::from(bytes.clone());
-            assert!(token.open(&Secret([1; 32]), &[0; 16], &[0; 16], b"key").is_err());
+            assert!(token.open(&ClusterSecret([1; 32]), &[0; 16], &[0; 16], b"key").is_err());
             match token.peek() {
                 Ok(context) => {
                     assert_eq!(context.encode()[..], bytes[13..bytes.len() - 16]);
@@ -235,7 +247,7 @@ const DECODERS: &[Decoder] = &[
         name: "note",
         read: |bytes| drop(DotNote::decode(bytes)),
         memory_max: |_| 0,
-        again: |bytes| match DotNote::decode(bytes) {
+        round_trip: |bytes| match DotNote::decode(bytes) {
             Ok(note) => {
                 assert_eq!(note.encode()[..], bytes[..]);
                 true
@@ -247,7 +259,7 @@ const DECODERS: &[Decoder] = &[
         name: "view",
         read: |bytes| drop(postcard::from_bytes::<View>(bytes)),
         memory_max: view_memory_max,
-        again: |bytes| match postcard::from_bytes::<View>(bytes) {
+        round_trip: |bytes| match postcard::from_bytes::<View>(bytes) {
             Ok(view) => {
                 let written = postcard::to_stdvec(&view).expect("in memory");
                 assert_eq!(postcard::from_bytes::<View>(&written), Ok(view));
@@ -260,10 +272,10 @@ const DECODERS: &[Decoder] = &[
         name: "view.json",
         read: |bytes| drop(serde_json::from_slice::<View>(bytes)),
         memory_max: view_memory_max,
-        again: |bytes| match serde_json::from_slice::<View>(bytes) {
+        round_trip: |bytes| match serde_json::from_slice::<View>(bytes) {
             Ok(view) => {
                 let written = serde_json::to_string(&view).expect("in memory");
-                assert_eq!(serde_json::from_str::<View>(&written).expect("our own"), view);
+                assert_eq!(serde_json::from_str::<View>(&written).expect("valid JSON"), view);
                 true
             }
             Err(_) => false,
@@ -279,14 +291,15 @@ fn moves(bytes: &Bytes) -> MovesReport {
     MovesReport { moves: bytes.clone(), ..MovesReport::default() }
 }
 
-/// An interval takes two bytes or more and becomes 24, a dot with an empty value four and becomes 48; a list that grows
-/// holds its old self once more for a moment, here counted in full.
+/// An interval expands from at least 2 bytes to 24, and a dot with an empty value from 4 to 48. A
+/// growing list briefly holds its old allocation, which is counted in full.
 fn state_memory_max(length: usize) -> usize {
     36 * length
 }
 
-/// A field of a map takes five bytes or more and becomes at most 136, in an operation three or more and at most 128; a
-/// list that grows holds its old self once more for a moment, and each of eight nested lists may reserve 16 at once.
+/// A map field expands from at least 5 bytes to at most 136 (in an operation, from 3 to 128). A
+/// growing list briefly holds its old allocation, and each of eight nested lists may reserve 16
+/// elements.
 fn nested_memory_max(length: usize) -> usize {
     3 * 136 * (length / 5 + 4) + 8 * 16 * 136
 }
@@ -295,35 +308,36 @@ fn operation_memory_max(length: usize) -> usize {
     3 * 128 * (length / 3 + 4) + 8 * 16 * 128
 }
 
-/// A row takes four bytes or more and becomes 112, and a list that grows holds its old self for a moment; it has never
-/// more rows than a page may have. The bytes of the rows are slices.
+/// A row expands from at least 4 bytes to 112, and a growing list briefly holds its old allocation.
+/// The row count is limited per page, and row contents are slices of the input.
 fn page_memory_max(length: usize) -> usize {
     3 * 112 * DUMP_ROWS_MAX.min(length / 4 + 4)
 }
 
-/// A row takes eight bytes or more and becomes 72, otherwise the same.
+/// Like `page_memory_max`, but a row expands from at least 8 bytes to 72.
 fn backup_memory_max(length: usize) -> usize {
     3 * 72 * DUMP_ROWS_MAX.min(length / 8 + 4)
 }
 
-/// A partition takes five bytes or more and becomes 32; there are at most 65,536.
+/// A partition expands from at least 5 bytes to 32. There are at most 65,536.
 fn report_memory_max(length: usize) -> usize {
     3 * 32 * (1usize << 16).min(length / 5 + 4)
 }
 
-/// A move takes five bytes or more and becomes 64; there are at most as many as partitions.
+/// A move expands from at least 5 bytes to 64. There is at most one per partition.
 fn moves_memory_max(length: usize) -> usize {
     3 * 64 * (1usize << 16).min(length / 5 + 4)
 }
 
-/// A row takes 18 bytes or more and becomes 48. The names are slices.
+/// A row expands from at least 18 bytes to 48. The storage keys are slices of the input.
 fn covered_memory_max(length: usize) -> usize {
     3 * 48 * (length / 18 + 4)
 }
 
-/// An empty list of owners takes one byte and becomes 24, and a list that grows holds its old self for a moment; but of
-/// all tables together there is no more than the largest view has. A member takes 14 bytes or more and becomes 80, and once all
-/// are read 64 points on the ring; there are at most 4096.
+/// An empty owner list expands from 1 byte to 24, and a growing list briefly holds its old
+/// allocation, but all tables together are limited to the size of the largest view. A member
+/// expands from at least 14 bytes to 80, plus 64 ring points once all are decoded. There are at
+/// most 4096 members.
 fn view_memory_max(length: usize) -> usize {
     let members = MEMBERS_MAX.min(length / 14);
     (72 * length).min(10 << 20) + members * (2 * 80 + 64 * 100)

@@ -1,30 +1,30 @@
 //! Tests of `node/wire/src/explain.rs`.
 
-use atoll_ring::{Level, Quorum, QuorumRequest};
-use atoll_wire::{Explained, Health, Measured, Replica};
+use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
+use atoll_wire::{ExplainReply, LatencySummary, ReplicaHealth, ReplicaInfo};
 
-/// What is down takes nothing and tells nothing; what is in doubt takes, and tells nothing.
+/// A down node serves neither reads nor writes. A recovering node serves only writes.
 #[test]
-fn doubt_counts_against_reads_alone() {
-    let check = |health: Health, read, write| {
-        let mut found = explained(&QuorumRequest::default(), &[None; 3], &[]);
-        found.quorum =
+fn recovering_replica_reduces_only_read_tolerance() {
+    let check = |health: ReplicaHealth, read, write| {
+        let mut plan = explained(&QuorumRequest::default(), &[None; 3], &[]);
+        plan.quorum =
             Quorum::new(&QuorumRequest { sloppy: Some(false), ..QuorumRequest::default() }, 3)
                 .expect("a quorum");
-        found.places[1].health = health.clone();
-        let tolerance = found.tolerance();
+        plan.replicas[1].health = health.clone();
+        let tolerance = plan.tolerance();
         assert_eq!((tolerance.read, tolerance.write), (read, write), "{health:?}");
     };
-    check(Health::Up, Some(1), Some(1));
-    check(Health::Silent, Some(1), Some(1));
-    check(Health::InDoubt, Some(0), Some(1));
-    check(Health::Down("gone".into()), Some(0), Some(0));
+    check(ReplicaHealth::Up, Some(1), Some(1));
+    check(ReplicaHealth::Silent, Some(1), Some(1));
+    check(ReplicaHealth::Recovering, Some(0), Some(1));
+    check(ReplicaHealth::Down("gone".into()), Some(0), Some(0));
 }
 
-fn explained(request: &QuorumRequest, times: &[Option<u32>], down: &[u32]) -> Explained {
-    let places = (1..).zip(times).map(|(node, time)| {
-        let leg = |scale: u32| {
-            let measured = |time| Measured {
+fn explained(request: &QuorumRequest, times: &[Option<u32>], down: &[u32]) -> ExplainReply {
+    let replicas = (1..).zip(times).map(|(node, time)| {
+        let hop = |scale: u32| {
+            let measured = |time| LatencySummary {
                 p50_micros: time * scale,
                 p99_micros: time * scale * 10,
                 samples: 100,
@@ -32,20 +32,20 @@ fn explained(request: &QuorumRequest, times: &[Option<u32>], down: &[u32]) -> Ex
             time.map(measured)
         };
         let health = match down.contains(&node) {
-            true => Health::Down("gone".into()),
-            false => Health::Up,
+            true => ReplicaHealth::Down("gone".into()),
+            false => ReplicaHealth::Up,
         };
-        Replica {
+        ReplicaInfo {
             node,
             zone: "z".into(),
             health,
             round_trip_micros: 0,
-            fetch: leg(1),
-            written: leg(2),
-            durable: leg(20),
+            fetch: hop(1),
+            written: hop(2),
+            durable: hop(20),
         }
     });
-    Explained {
+    ExplainReply {
         node: 1,
         token: 0,
         partition: 0,
@@ -55,17 +55,24 @@ fn explained(request: &QuorumRequest, times: &[Option<u32>], down: &[u32]) -> Ex
         owners: vec![1, 2, 3],
         joining: None,
         fallbacks: Vec::new(),
-        places: places.collect(),
+        replicas: replicas.collect(),
     }
 }
 
-/// The r-th (w-th) fastest owner that can be reached decides; of owners that were never measured nothing is said.
+/// The estimate is the latency of the r-th (or w-th) fastest reachable owner. Unmeasured owners are
+/// excluded.
 #[test]
-fn the_slowest_answer_that_is_needed_decides() {
-    let check = |with: QuorumRequest, times: &[Option<u32>], down: &[u32], read, write| {
-        let found = explained(&with, times, down);
-        assert_eq!(found.expected_read().map(|it| (it.p50_micros, it.p99_micros)), read);
-        assert_eq!(found.expected_write().map(|it| (it.p50_micros, it.p99_micros)), write);
+fn estimate_is_latency_of_slowest_required_response() {
+    let check = |settings: QuorumRequest, times: &[Option<u32>], down: &[u32], read, write| {
+        let plan = explained(&settings, times, down);
+        assert_eq!(
+            plan.expected_read().map(|estimate| (estimate.p50_micros, estimate.p99_micros)),
+            read
+        );
+        assert_eq!(
+            plan.expected_write().map(|estimate| (estimate.p50_micros, estimate.p99_micros)),
+            write
+        );
     };
     let plain = QuorumRequest::default();
     let times = [Some(1), Some(30), Some(7)];
@@ -74,10 +81,11 @@ fn the_slowest_answer_that_is_needed_decides() {
     check(plain, &times, &[2, 3], None, None);
     check(plain, &[Some(1), None, None], &[], None, None);
     check(plain, &[Some(1), None, Some(7)], &[], Some((7, 70)), Some((140, 1400)));
-    let fast = QuorumRequest { dw: Some(Level::Count(0)), ..plain };
+    let fast = QuorumRequest { dw: Some(ConsistencyLevel::Count(0)), ..plain };
     check(fast, &times, &[], Some((7, 70)), Some((14, 140)));
-    let one = QuorumRequest { dw: Some(Level::Count(1)), ..plain };
+    let one = QuorumRequest { dw: Some(ConsistencyLevel::Count(1)), ..plain };
     check(one, &times, &[], Some((7, 70)), Some((22, 220)));
-    let all = QuorumRequest { r: Some(Level::All), w: Some(Level::All), ..plain };
+    let all =
+        QuorumRequest { r: Some(ConsistencyLevel::All), w: Some(ConsistencyLevel::All), ..plain };
     check(all, &times, &[], Some((30, 300)), Some((600, 6000)));
 }

@@ -2,16 +2,16 @@
 
 use atoll_wire::ErrorCode;
 
-/// Numbers are distinct, survive the way there and back, and never move; a new one is a new line.
+/// Numbers are distinct, round-trip and never change. A new code adds a line here.
 #[test]
-fn numbers_never_change_their_meaning() {
+fn error_code_numbers_are_stable() {
     let mut seen = std::collections::BTreeSet::new();
     for code in ErrorCode::ALL {
-        assert!(seen.insert(code.number()), "{code:?} shares its number");
+        assert!(seen.insert(code.number()), "{code:?} has a duplicate number");
         assert_eq!(ErrorCode::from(code.number()), *code);
     }
     let all: Vec<(u16, &str)> =
-        ErrorCode::ALL.iter().map(|code| (code.number(), code.word())).collect();
+        ErrorCode::ALL.iter().map(|code| (code.number(), code.as_str())).collect();
     let frozen = [
         (1, "bad quorum"),
         (2, "key length"),
@@ -32,8 +32,8 @@ fn numbers_never_change_their_meaning() {
         (19, "too many elements"),
         (20, "too many sessions"),
         (21, "counter overflow"),
-        (22, "a maximum is never taken back"),
-        (23, "nothing there"),
+        (22, "maximum cannot decrease"),
+        (23, "nothing to delete"),
         (24, "bad page"),
         (25, "faults not allowed"),
         (26, "bad faults"),
@@ -62,13 +62,13 @@ fn numbers_never_change_their_meaning() {
         (200, "corrupt"),
         (201, "read-only"),
         (202, "stopping"),
-        (204, "clock off"),
+        (204, "clock skew"),
         (203, "internal error"),
     ];
     assert_eq!(all, frozen);
 }
 
-/// A number of a later version is an error we cannot name, never another error.
+/// A code from a later version is never mistaken for a different known error.
 #[test]
 fn an_unknown_number_is_internal() {
     assert_eq!(ErrorCode::from(9999), ErrorCode::Internal);

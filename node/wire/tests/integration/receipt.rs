@@ -1,20 +1,17 @@
 //! Tests of `node/wire/src/receipt.rs`.
 
 use atoll_ring::{Epoch, Quorum, QuorumRequest};
-use atoll_wire::{Outcome, Receipt, ReplicaReport};
+use atoll_wire::{Receipt, ReplicaOutcome, ReplicaReport};
 
-/// Two acknowledgements of owners were asked for, both fsynced.
+/// The quorum requires two fsynced acknowledgements from owners.
 #[test]
-fn what_is_missing_is_named() {
-    use Outcome::{Durable, Silent, Written};
+fn write_violation_names_the_unmet_requirement() {
+    use ReplicaOutcome::{Durable, Silent, Written};
     let strict = QuorumRequest { sloppy: Some(false), ..QuorumRequest::default() };
-    let quorum = Quorum::new(&strict, 3).expect("as usual");
-    let check = |lines: &[(u32, Option<u32>, Outcome)], expected: Option<&str>| {
-        let line = |(node, stands_in_for, outcome): &(u32, Option<u32>, Outcome)| ReplicaReport {
-            node: *node,
-            outcome: *outcome,
-            micros: 1,
-            stands_in_for: *stands_in_for,
+    let quorum = Quorum::new(&strict, 3).expect("a valid quorum");
+    let check = |lines: &[(u32, Option<u32>, ReplicaOutcome)], expected: Option<&str>| {
+        let line = |(node, fallback_for, outcome): &(u32, Option<u32>, ReplicaOutcome)| {
+            ReplicaReport { node: *node, outcome: *outcome, micros: 1, fallback_for: *fallback_for }
         };
         let receipt = Receipt {
             epoch: Epoch(1),
@@ -28,15 +25,15 @@ fn what_is_missing_is_named() {
             unhinted: vec![],
             repaired: vec![],
             trace: None,
-            agreed: None,
+            consensus: None,
         };
-        assert_eq!(receipt.untrue_of_write(&quorum), expected, "{lines:?}");
+        assert_eq!(receipt.write_violation(&quorum), expected, "{lines:?}");
     };
     check(&[(1, None, Durable), (2, None, Durable), (3, None, Silent)], None);
-    check(&[(1, None, Durable), (2, None, Silent)], Some("shows too few seats"));
-    check(&[(1, None, Durable), (4, Some(1), Durable)], Some("shows too few seats"));
+    check(&[(1, None, Durable), (2, None, Silent)], Some("shows too few replica slots"));
+    check(&[(1, None, Durable), (4, Some(1), Durable)], Some("shows too few replica slots"));
     check(&[(1, None, Durable), (4, Some(2), Durable)], Some("shows too few owners"));
     check(&[(1, None, Durable), (2, None, Written)], Some("shows too few fsyncs"));
     let twice = [(1, None, Durable), (2, None, Durable), (2, None, Durable)];
-    check(&twice, Some("names a node twice"));
+    check(&twice, Some("lists a node twice"));
 }

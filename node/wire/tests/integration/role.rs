@@ -1,106 +1,112 @@
 //! Tests of `node/wire/src/role.rs`.
 
-use atoll_paxos::Phase;
-use atoll_wire::{Change, Kind, Request, Role, Roles};
+use atoll_paxos::TransactionPhase;
+use atoll_wire::{MessageKind, RegistryChange, Request, Role, Roles};
 
-/// The table as it is printed in the documentation, said a second time by hand.
+/// Checks the permissions against an independent copy of the documented table.
 #[test]
-fn every_message_with_every_role() {
+fn each_role_may_send_exactly_the_documented_kinds() {
     let expected = [
-        (Kind::Hello, [true, true, true]),
-        (Kind::Ping, [true, false, false]),
-        (Kind::View, [true, true, true]),
-        (Kind::Status, [true, true, true]),
-        (Kind::Write, [true, true, true]),
-        (Kind::Get, [true, true, true]),
-        (Kind::Many, [false, true, true]),
-        (Kind::StrongWrite, [true, true, true]),
-        (Kind::Transact, [false, true, true]),
-        (Kind::List, [false, true, true]),
-        (Kind::Explain, [false, true, true]),
-        (Kind::Legs, [false, true, true]),
-        (Kind::Replicate, [true, false, false]),
-        (Kind::Fetch, [true, false, false]),
-        (Kind::RepairStatus, [false, false, true]),
-        (Kind::RepairRun, [false, false, true]),
-        (Kind::Dump, [false, false, true]),
-        (Kind::Backup, [false, false, true]),
-        (Kind::Faults, [false, false, true]),
-        (Kind::Recall, [true, false, false]),
-        (Kind::CompareRoots, [true, false, false]),
-        (Kind::Compare, [true, false, false]),
-        (Kind::Entries, [true, false, false]),
-        (Kind::Propose, [true, false, true]),
-        (Kind::Moves, [true, false, true]),
-        (Kind::Raft, [true, false, false]),
-        (Kind::Copy, [true, false, false]),
-        (Kind::Covered, [true, false, false]),
-        (Kind::Collect, [true, false, false]),
-        (Kind::Remains, [false, false, true]),
-        (Kind::Scan, [true, false, false]),
-        (Kind::Batch, [true, false, false]),
-        (Kind::BucketChange, [true, true, true]),
-        (Kind::Buckets, [true, true, true]),
+        (MessageKind::Hello, [true, true, true]),
+        (MessageKind::Ping, [true, false, false]),
+        (MessageKind::View, [true, true, true]),
+        (MessageKind::Status, [true, true, true]),
+        (MessageKind::Write, [true, true, true]),
+        (MessageKind::Get, [true, true, true]),
+        (MessageKind::Many, [false, true, true]),
+        (MessageKind::StrongWrite, [true, true, true]),
+        (MessageKind::Transact, [false, true, true]),
+        (MessageKind::List, [false, true, true]),
+        (MessageKind::Explain, [false, true, true]),
+        (MessageKind::HopLatencies, [false, true, true]),
+        (MessageKind::Replicate, [true, false, false]),
+        (MessageKind::Fetch, [true, false, false]),
+        (MessageKind::RepairStatus, [false, false, true]),
+        (MessageKind::RepairRun, [false, false, true]),
+        (MessageKind::Dump, [false, false, true]),
+        (MessageKind::Backup, [false, false, true]),
+        (MessageKind::Faults, [false, false, true]),
+        (MessageKind::Recall, [true, false, false]),
+        (MessageKind::CompareRoots, [true, false, false]),
+        (MessageKind::Compare, [true, false, false]),
+        (MessageKind::Entries, [true, false, false]),
+        (MessageKind::Propose, [true, false, true]),
+        (MessageKind::Moves, [true, false, true]),
+        (MessageKind::Raft, [true, false, false]),
+        (MessageKind::Copy, [true, false, false]),
+        (MessageKind::Covered, [true, false, false]),
+        (MessageKind::Collect, [true, false, false]),
+        (MessageKind::Residual, [false, false, true]),
+        (MessageKind::Scan, [true, false, false]),
+        (MessageKind::Batch, [true, false, false]),
+        (MessageKind::BucketChange, [true, true, true]),
+        (MessageKind::Buckets, [true, true, true]),
     ];
-    assert_eq!(expected.len(), Kind::ALL.len(), "a new kind needs its line here");
-    for (kind, may) in expected {
-        for (role, may) in Role::ALL.into_iter().zip(may) {
-            assert_eq!(role.may_send(kind), may, "{role} sending {kind:?}");
+    assert_eq!(expected.len(), MessageKind::ALL.len(), "add the new kind to this table");
+    for (kind, allowed) in expected {
+        for (role, allowed) in Role::ALL.into_iter().zip(allowed) {
+            assert_eq!(role.may_send(kind), allowed, "{role} sending {kind:?}");
         }
     }
 }
 
-/// Who may change buckets, and how.
 #[test]
-fn every_change_of_buckets_with_every_role() {
+fn bucket_changes_are_permitted_by_role() {
     let bucket = atoll_wire::BucketId([0; 16]);
-    let creation = atoll_wire::bucket::Creation {
+    let creation = atoll_wire::bucket::BucketSpec {
         name: "a".into(),
         kind: atoll_antientropy::Kind::Register,
         n: None,
         properties: atoll_wire::bucket::Properties::default(),
     };
     let revocation = atoll_wire::AccessChange::Revoke(atoll_wire::Revocation {
-        certificates: atoll_wire::Certificates::One(atoll_wire::Serial(1)),
+        certificates: atoll_wire::CertificateSelector::BySerial(atoll_wire::Serial(1)),
         id: atoll_wire::RevocationId(1),
         only_if_known: false,
     });
     let expected = [
-        (Change::Create(creation), [false, true, true]),
-        (Change::Alter(bucket, atoll_wire::bucket::Alteration::default()), [false, true, true]),
-        (Change::Drop(bucket), [false, true, true]),
-        (Change::Join, [true, false, false]),
-        (Change::Access(revocation), [false, false, true]),
+        (RegistryChange::Create(creation), [false, true, true]),
+        (
+            RegistryChange::Alter(bucket, atoll_wire::bucket::PropertyUpdate::default()),
+            [false, true, true],
+        ),
+        (RegistryChange::Drop(bucket), [false, true, true]),
+        (RegistryChange::Join, [true, false, false]),
+        (RegistryChange::Access(revocation), [false, false, true]),
     ];
-    for (change, may) in expected {
-        let asked = atoll_wire::BucketChange { change, asked_ms: 0, registry: bytes::Bytes::new() };
-        let request = Request::BucketChange(asked);
-        for (role, may) in Role::ALL.into_iter().zip(may) {
-            assert_eq!(role.may_ask(&request), may, "{role} asking {request:?}");
+    for (change, allowed) in expected {
+        let body =
+            atoll_wire::BucketChange { change, requested_ms: 0, registry: bytes::Bytes::new() };
+        let request = Request::BucketChange(body);
+        for (role, allowed) in Role::ALL.into_iter().zip(allowed) {
+            assert_eq!(role.may_send_request(&request), allowed, "{role} sending {request:?}");
         }
     }
 }
 
-/// Whoever writes on strong keys asks for a change by itself. The steps of a transaction are for nodes.
+/// Clients may send only standalone strong writes.
 #[test]
-fn only_nodes_take_the_steps_of_a_transaction() {
-    let write = atoll_wire::Write::put("a".into(), Default::default(), "b".into());
+fn only_nodes_may_send_transaction_steps() {
+    let write = atoll_wire::WriteRequest::put("a".into(), Default::default(), "b".into());
     let alone = atoll_wire::StrongWrite { token: 7, ..write.into() };
-    let step = atoll_wire::StrongWrite { phase: Phase::Finish { commit: true }, ..alone.clone() };
+    let step = atoll_wire::StrongWrite {
+        phase: TransactionPhase::Finish { commit: true },
+        ..alone.clone()
+    };
     for role in Role::ALL {
-        assert!(role.may_ask(&Request::StrongWrite(alone.clone())));
-        assert_eq!(role.may_ask(&Request::StrongWrite(step.clone())), role == Role::Node);
+        assert!(role.may_send_request(&Request::StrongWrite(alone.clone())));
+        assert_eq!(role.may_send_request(&Request::StrongWrite(step.clone())), role == Role::Node);
     }
 }
 
 #[test]
-fn a_certificate_carries_exactly_the_roles_it_was_given() {
-    let roles = Roles::of(&[Role::Client, Role::Operator]);
+fn role_set_contains_exactly_the_given_roles() {
+    let roles = Roles::new(&[Role::Client, Role::Operator]);
     assert!(roles.contains(Role::Client) && roles.contains(Role::Operator));
     assert!(!roles.contains(Role::Node));
     assert!(Role::ALL.iter().all(|r| !Roles::default().contains(*r)));
-    for kind in Kind::ALL {
+    for kind in MessageKind::ALL {
         assert_eq!(roles.may_send(kind), Role::Operator.may_send(kind), "{kind:?}");
-        assert!(Roles::of(&Role::ALL).may_send(kind) && !Roles::default().may_send(kind));
+        assert!(Roles::new(&Role::ALL).may_send(kind) && !Roles::default().may_send(kind));
     }
 }

@@ -1,25 +1,28 @@
 //! Tests of `node/wire/src/trace.rs`.
 
-use atoll_wire::{Deed, Step, Trace, trace::STEPS_MAX};
+use atoll_wire::{Trace, TraceEvent, TraceStep, trace::STEPS_MAX};
 
-/// Numbers are distinct, come back as they went, and those of later versions are nothing else.
+/// Numbers are distinct and round-trip, and those of later versions decode as `Unknown`.
 #[test]
-fn numbers_of_deeds_never_change_their_meaning() {
-    let numbers: Vec<u8> = Deed::ALL.iter().map(|deed| deed.number()).collect();
+fn trace_event_numbers_are_stable() {
+    let numbers: Vec<u8> = TraceEvent::ALL.iter().map(|event| event.number()).collect();
     assert_eq!(numbers, (1..=23).collect::<Vec<u8>>());
-    for deed in Deed::ALL {
-        assert_eq!(Deed::from(deed.number()), *deed);
+    for event in TraceEvent::ALL {
+        assert_eq!(TraceEvent::from(event.number()), *event);
     }
-    assert_eq!((Deed::from(200), Deed::Unknown(200).number()), (Deed::Unknown(200), 200));
+    assert_eq!(
+        (TraceEvent::from(200), TraceEvent::Unknown(200).number()),
+        (TraceEvent::Unknown(200), 200)
+    );
 }
 
-/// What does not fit is counted, whoever has noted it.
+/// The count includes steps that other nodes omitted.
 #[test]
-fn a_trace_has_a_bound() {
-    let step = Step { node: 1, micros: 1, deed: Deed::Sent, peer: Some(2) };
+fn steps_beyond_limit_are_counted_as_omitted() {
+    let step = TraceStep { node: 1, micros: 1, event: TraceEvent::Sent, peer: Some(2) };
     let mut trace = Trace::default();
     (0..STEPS_MAX - 1).for_each(|_| trace.push(step));
-    trace.absorb(Trace { steps: vec![step; 3], untraced: vec![4], left_out: 5 });
-    assert_eq!((trace.steps.len(), trace.left_out), (STEPS_MAX, 7));
+    trace.absorb(Trace { steps: vec![step; 3], untraced: vec![4], omitted: 5 });
+    assert_eq!((trace.steps.len(), trace.omitted), (STEPS_MAX, 7));
     assert_eq!(trace.untraced, [4]);
 }

@@ -1,45 +1,46 @@
-//! The rows of views that a partition can pass through, made by the state machine itself.
+//! Sequences of views for one partition, produced by the real membership state machine.
 
 use std::collections::BTreeMap;
 
 use atoll_ring::{
-    ClusterId, Command, Entry, Epoch, Member, MemberState, Needs, NodeId, Outcome, Owners,
-    Partition, Partitions, Tally, View, Vote, Wish, copies,
+    ClusterId, Epoch, Member, MemberState, MembershipCommand, MembershipEntry, NodeId, Partition,
+    PartitionOwners, Partitions, QuorumOutcome, QuorumRequirements, QuorumTally, ReplicaVote,
+    TopologyChange, View, copies,
 };
 
 const P: Partition = Partition(0);
 
-/// A set of nodes: bit i is node i of the path.
-pub type Nodes = u8;
+/// A set of nodes in which bit i represents node i of the history.
+pub type NodeMask = u8;
 
-/// One partition's way from view to view.
+/// The sequence of views that one partition passes through.
 #[derive(Clone)]
-pub struct Path {
-    /// Nodes 0, 1 and so on of the model. The first ones are the owners at the beginning.
+pub struct ViewHistory {
+    /// The node ID for each model index. The initial owners come first.
     names: Vec<NodeId>,
     pub views: Vec<View>,
-    /// What led to each view but the first.
-    pub causes: Vec<Cause>,
+    /// The transition that produced each view after the first.
+    pub causes: Vec<ViewTransition>,
 }
 
-/// What led from one view to the next.
+/// A transition from one view to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cause {
+pub enum ViewTransition {
     Begin,
     Finish,
     Cancel,
-    /// This node has died, its disk with it, and everybody may know.
+    /// This node has failed, lost its disk, and been declared dead.
     Death(usize),
 }
 
-impl Path {
-    /// A partition with owners 0, 1, ... and as many nodes beside them.
-    pub fn new(replicas: usize) -> Path {
-        Path::grown(replicas, replicas)
+impl ViewHistory {
+    /// Creates a partition with owners 0, 1, ... and an equal number of other nodes.
+    pub fn new(replicas: usize) -> ViewHistory {
+        ViewHistory::grown(replicas, replicas)
     }
 
-    /// The same, in a cluster that once had fewer replicas, and so may have as few again.
-    pub fn grown(from: usize, replicas: usize) -> Path {
+    /// Like `new`, but the cluster was created with `from` replicas and may shrink to that count.
+    pub fn grown(from: usize, replicas: usize) -> ViewHistory {
         let member = |id: u32| Member {
             id: NodeId(id),
             incarnation: 1,
@@ -51,40 +52,40 @@ impl Path {
         let members: Vec<Member> = (1..=2 * replicas as u32).map(member).collect();
         let one = Partitions::new(1).unwrap();
         let (view, _) = View::create(ClusterId([7; 16]), one, from as u8, members).unwrap();
-        let mut names = view.settled(P).to_vec();
+        let mut names = view.target_owners(P).to_vec();
         let others = view.members().iter().map(|member| member.id);
         let others: Vec<NodeId> = others.filter(|id| !names.contains(id)).collect();
         names.extend(others);
-        let path = Path { names, views: vec![view], causes: Vec::new() };
+        let path = ViewHistory { names, views: vec![view], causes: Vec::new() };
         if from == replicas {
             return path;
         }
         let row: Vec<usize> = (0..replicas).collect();
         let grown = path.begin(&row).finish();
-        Path { views: vec![grown.last().clone()], causes: Vec::new(), ..grown }
+        ViewHistory { views: vec![grown.last().clone()], causes: Vec::new(), ..grown }
     }
 
     fn last(&self) -> &View {
-        self.views.last().expect("a path begins with a view")
+        self.views.last().expect("a history has an initial view")
     }
 
-    fn apply(&self, view: &View, command: Command) -> View {
-        let entry = Entry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
+    fn apply(&self, view: &View, command: MembershipCommand) -> View {
+        let entry = MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
         view.apply(&entry).unwrap_or_else(|rejected| panic!("{entry:?}: {rejected}"))
     }
 
-    /// The row the partition has at last.
+    /// Returns the final owner list.
     pub fn row(&self) -> Vec<usize> {
         self.settled(self.views.len() - 1)
     }
 
-    /// The owners after the move of this view.
+    /// Returns the owners after the move that is active in this view.
     pub fn settled(&self, view: usize) -> Vec<usize> {
-        self.views[view].settled(P).iter().map(|node| self.index(*node)).collect()
+        self.views[view].target_owners(P).iter().map(|node| self.index(*node)).collect()
     }
 
     fn index(&self, node: NodeId) -> usize {
-        self.names.iter().position(|name| *name == node).expect("a node of this path")
+        self.names.iter().position(|name| *name == node).expect("the node is part of the model")
     }
 
     fn named(&self, row: &[usize]) -> Vec<NodeId> {
@@ -95,136 +96,153 @@ impl Path {
         row.map(|row| (P, self.named(row))).into_iter().collect()
     }
 
-    fn then(mut self, cause: Cause, view: View) -> Path {
+    fn then(mut self, cause: ViewTransition, view: View) -> ViewHistory {
         self.views.push(view);
         self.causes.push(cause);
         self
     }
 
-    /// The partition becomes joint, on its way to this row.
-    pub fn begin(self, row: &[usize]) -> Path {
+    /// Starts a move to this owner list.
+    pub fn begin(self, row: &[usize]) -> ViewHistory {
         let base = self.last().epoch();
-        let wish = if row.len() == usize::from(self.last().replicas()) {
-            Wish::Rebalance
+        let topology_change = if row.len() == usize::from(self.last().replicas()) {
+            TopologyChange::Rebalance
         } else {
-            Wish::Replicas { replicas: row.len() as u8 }
+            TopologyChange::Replicas { replicas: row.len() as u8 }
         };
-        let change = Command::Change { base, wish, moves: self.moves(Some(row)) };
+        let change = MembershipCommand::Change {
+            base,
+            change: topology_change,
+            moves: self.moves(Some(row)),
+        };
         let wanted = self.apply(self.last(), change);
-        self.go_on(&wanted)
+        self.begin_scheduled(&wanted)
     }
 
-    /// What waits becomes joint.
-    fn go_on(self, wanted: &View) -> Path {
-        let view = self.apply(wanted, Command::Begin { partitions: vec![P] });
-        self.then(Cause::Begin, view)
+    /// Starts the move scheduled in the given view.
+    fn begin_scheduled(self, wanted: &View) -> ViewHistory {
+        let view = self.apply(wanted, MembershipCommand::Begin { partitions: vec![P] });
+        self.then(ViewTransition::Begin, view)
     }
 
-    /// As [`Path::begin`], for what a death made wait.
-    pub fn begin_waiting(self) -> Path {
+    /// Like [`ViewHistory::begin`], for a move scheduled by a node's death.
+    pub fn begin_waiting(self) -> ViewHistory {
         let wanted = self.last().clone();
-        self.go_on(&wanted)
+        self.begin_scheduled(&wanted)
     }
 
-    pub fn finish(self) -> Path {
+    pub fn finish(self) -> ViewHistory {
         let session = self.last().last_changed(P);
-        let view = self.apply(self.last(), Command::Finish { partitions: vec![(P, session)] });
-        self.then(Cause::Finish, view)
+        let view =
+            self.apply(self.last(), MembershipCommand::Finish { partitions: vec![(P, session)] });
+        self.then(ViewTransition::Finish, view)
     }
 
-    pub fn cancel(self) -> Path {
-        let view = self.apply(self.last(), Command::Cancel);
-        self.then(Cause::Cancel, view)
+    pub fn cancel(self) -> ViewHistory {
+        let view = self.apply(self.last(), MembershipCommand::Cancel);
+        self.then(ViewTransition::Cancel, view)
     }
 
-    /// The node dies; the partition shall go to this row, if it must.
-    pub fn death(self, node: usize, row: Option<&[usize]>) -> Path {
-        let (base, wish) = (self.last().epoch(), Wish::RemoveDead { node: self.names[node] });
-        let change = Command::Change { base, wish, moves: self.moves(row) };
+    /// Declares the node dead and optionally schedules a move to this owner list.
+    pub fn death(self, node: usize, row: Option<&[usize]>) -> ViewHistory {
+        let (base, topology_change) =
+            (self.last().epoch(), TopologyChange::RemoveDead { node: self.names[node] });
+        let change =
+            MembershipCommand::Change { base, change: topology_change, moves: self.moves(row) };
         let view = self.apply(self.last(), change);
-        self.then(Cause::Death(node), view)
+        self.then(ViewTransition::Death(node), view)
     }
 
     pub fn nodes(&self) -> usize {
         self.names.len()
     }
 
-    /// What has to be copied at this view: from whom, and who needs it. For every seat, also those
-    /// beyond the n of a request.
+    /// Returns the source and destination of each copy required in this view, including slots
+    /// beyond a request's n.
     pub fn copies(&self, view: usize) -> Vec<(Option<usize>, usize)> {
         let index = |node: NodeId| self.index(node);
         match self.views[view].owners(P) {
-            Owners::One(_) => Vec::new(),
-            Owners::Joint { old, new } => copies(old, new)
+            PartitionOwners::One(_) => Vec::new(),
+            PartitionOwners::Joint { old, new } => copies(old, new)
                 .into_iter()
                 .map(|(from, to)| (from.map(index), index(to)))
                 .collect(),
         }
     }
 
-    /// Who keeps the keys of a bucket with so many copies at this view.
-    pub fn keepers(&self, view: usize, n: u8) -> Nodes {
-        let keepers = self.views[view].owners(P).first(n).all();
-        keepers.iter().fold(0, |bits, node| bits | 1 << self.index(*node))
+    /// Returns the nodes that store a bucket with replication factor `n` in this view.
+    pub fn bucket_owners(&self, view: usize, n: u8) -> NodeMask {
+        let bucket_owners = self.views[view].owners(P).first(n).all();
+        bucket_owners.iter().fold(0, |bits, node| bits | 1 << self.index(*node))
     }
 
-    /// The owners before the move of this view.
+    /// Returns the owners before the move that is active in this view.
     pub fn old(&self, view: usize) -> Vec<usize> {
         match self.views[view].owners(P) {
-            Owners::One(old) | Owners::Joint { old, .. } => {
+            PartitionOwners::One(old) | PartitionOwners::Joint { old, .. } => {
                 old.iter().map(|node| self.index(*node)).collect()
             }
         }
     }
 
-    /// Since which view of the path the partition is as it is at this one: the fence.
+    /// Returns the index of the view in which the partition last changed, which is the fence.
     pub fn last_changed(&self, view: usize) -> usize {
         let changed = self.views[view].last_changed(P);
         self.views.iter().position(|view| view.epoch() >= changed).unwrap()
     }
 
     pub fn is_joint(&self, view: usize) -> bool {
-        matches!(self.views[view].owners(P), Owners::Joint { .. })
+        matches!(self.views[view].owners(P), PartitionOwners::Joint { .. })
     }
 
-    /// Whom a request to the first n owners asks at this view, and for each set of nodes whether
-    /// their answers win.
-    pub fn wins(&self, view: usize, n: u8, needed: u8, count: Count) -> (Nodes, Vec<bool>) {
+    /// Returns the targets of a request to the first n owners in this view, and for each node set
+    /// whether its responses form a quorum.
+    pub fn wins(
+        &self,
+        view: usize,
+        n: u8,
+        needed: u8,
+        count: JointCounting,
+    ) -> (NodeMask, Vec<bool>) {
         let owners = self.views[view].owners(P).first(n);
         let all = owners.all();
         let counted = match (owners, count) {
-            (Owners::One(_), _) | (Owners::Joint { .. }, Count::Both) => owners,
-            (Owners::Joint { old, .. }, Count::OldOnly) => Owners::One(old),
-            (Owners::Joint { .. }, Count::Anybody) => Owners::One(&all),
+            (PartitionOwners::One(_), _) | (PartitionOwners::Joint { .. }, JointCounting::Both) => {
+                owners
+            }
+            (PartitionOwners::Joint { old, .. }, JointCounting::OldOnly) => {
+                PartitionOwners::One(old)
+            }
+            (PartitionOwners::Joint { .. }, JointCounting::SingleSet) => PartitionOwners::One(&all),
         };
-        let needs = Needs { acks: needed, owners: needed, durable: 0 };
-        let asked = all.iter().fold(0, |bits, node| bits | 1 << self.index(*node));
+        let needs = QuorumRequirements { acks: needed, owners: needed, durable: 0 };
+        let targets = all.iter().fold(0, |bits, node| bits | 1 << self.index(*node));
         let wins = |answers: usize| {
-            let mut tally = Tally::new(counted, needs, false);
+            let mut tally = QuorumTally::new(counted, needs, false);
             for (index, name) in self.names.iter().enumerate() {
                 if answers >> index & 1 == 1 {
-                    tally.add(*name, Vote::Durable);
+                    tally.add(*name, ReplicaVote::Durable);
                 }
             }
-            tally.outcome() == Outcome::Won
+            tally.outcome() == QuorumOutcome::Reached
         };
-        (asked, (0..1 << self.names.len()).map(wins).collect())
+        (targets, (0..1 << self.names.len()).map(wins).collect())
     }
 }
 
-/// How answers are counted while a partition is joint.
+/// The rule for counting responses while a partition is joint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Count {
-    /// As `Tally` does: won in the old and in the new set.
+pub enum JointCounting {
+    /// Correct: a quorum in both the old and the new set.
     Both,
-    /// Wrong: only the old owners.
+    /// Incorrect: only the old owners count.
     OldOnly,
-    /// Wrong: whoever joins is an owner like any other.
-    Anybody,
+    /// Incorrect: joining nodes count as ordinary owners.
+    SingleSet,
 }
 
-/// For messages: `[0 1] -Begin-> [0 1]+[0 2] -Finish-> [0 2]`.
-impl std::fmt::Display for Path {
+/// Formats as `[0 1] -Begin-> [0 1]+[0 2] -Finish-> [0 2]`.
+impl std::fmt::Display for ViewHistory {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for view in 0..self.views.len() {
             if let Some(before) = view.checked_sub(1) {

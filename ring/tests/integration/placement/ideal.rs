@@ -1,12 +1,12 @@
-//! What the rules say about a cluster, found without the planner: by trying all ways to spread a
-//! partition's owners, by searching for the lowest possible maximum, and by looking for a cheaper
-//! set of moves.
+//! A reference implementation of the placement rules that is independent of the planner. It
+//! enumerates zone distributions, searches for the lowest maximum load, and looks for cheaper sets
+//! of moves.
 
 use std::collections::BTreeMap;
 
 use atoll_ring::{Member, MemberState, NodeId, Partitions, Placement};
 
-pub type Table = Vec<Vec<NodeId>>;
+pub type OwnerTable = Vec<Vec<NodeId>>;
 
 pub fn member(id: u32, zone: usize, weight: u32) -> Member {
     Member {
@@ -23,13 +23,13 @@ pub fn plan(
     members: &[Member],
     partitions: u32,
     replicas: u8,
-    previous: Option<&Table>,
+    previous: Option<&OwnerTable>,
 ) -> Placement {
     let partitions = Partitions::new(partitions).unwrap();
     Placement::plan(members, partitions, replicas, previous.map(Vec::as_slice)).unwrap()
 }
 
-pub fn held(table: &Table, members: &[Member]) -> Vec<usize> {
+pub fn held(table: &OwnerTable, members: &[Member]) -> Vec<usize> {
     let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
     for owner in table.iter().flatten() {
         *counts.entry(*owner).or_default() += 1;
@@ -37,34 +37,34 @@ pub fn held(table: &Table, members: &[Member]) -> Vec<usize> {
     count(members, |id| counts.get(&id).copied().unwrap_or(0))
 }
 
-pub fn count(members: &[Member], of: impl Fn(NodeId) -> usize) -> Vec<usize> {
-    members.iter().map(|member| of(member.id)).collect()
+pub fn count(members: &[Member], count_for: impl Fn(NodeId) -> usize) -> Vec<usize> {
+    members.iter().map(|member| count_for(member.id)).collect()
 }
 
-/// Replicas that are at a node now which was no owner before.
-pub fn moved(before: &Table, after: &Table) -> usize {
+/// Counts the replicas that are on a node that did not own the partition before.
+pub fn moved(before: &OwnerTable, after: &OwnerTable) -> usize {
     let pairs = before.iter().zip(after);
     pairs.map(|(old, new)| new.iter().filter(|node| !old.contains(node)).count()).sum()
 }
 
-/// What the rules say about a cluster, found without the planner.
-pub struct Ideal {
+/// The optimal placement properties of a cluster, computed without the planner.
+pub struct ReferencePlacement {
     pub members: Vec<Member>,
     pub zones: Vec<String>,
     pub sizes: Vec<usize>,
     zone_of: BTreeMap<NodeId, usize>,
-    /// The most even ways to spread one partition's owners: how many in each zone.
+    /// The most even distributions of one partition's owners, as counts per zone.
     spreads: Vec<Vec<usize>>,
 }
 
-impl Ideal {
-    pub fn new(members: &[Member], replicas: usize) -> Ideal {
+impl ReferencePlacement {
+    pub fn new(members: &[Member], replicas: usize) -> ReferencePlacement {
         let mut zones: Vec<String> = members.iter().map(|member| member.zone.clone()).collect();
         zones.sort();
         zones.dedup();
         let size = |zone: &String| members.iter().filter(|member| member.zone == *zone).count();
         let sizes: Vec<usize> = zones.iter().map(size).collect();
-        // Most even is where the sum of squares is smallest.
+        // The most even distribution has the smallest sum of squares.
         let mut ways = vec![vec![]];
         for size in &sizes {
             let longer =
@@ -78,7 +78,7 @@ impl Ideal {
         ways.retain(|way| squares(way) == least);
         let index = |member: &Member| zones.iter().position(|zone| *zone == member.zone).unwrap();
         let zone_of = members.iter().map(|member| (member.id, index(member))).collect();
-        Ideal { members: members.to_vec(), zones, sizes, zone_of, spreads: ways }
+        ReferencePlacement { members: members.to_vec(), zones, sizes, zone_of, spreads: ways }
     }
 
     pub fn zone(&self, node: NodeId) -> usize {
@@ -101,9 +101,9 @@ impl Ideal {
         self.spreads.iter().map(|spread| spread[zone]).max().unwrap()
     }
 
-    /// What each node should hold if replicas could be cut: in proportion to its weight, as far as
-    /// zones and the number of partitions allow. Found by halving, for all zones and then in each.
-    pub fn shares(&self, partitions: usize, total: usize) -> Vec<Share> {
+    /// Returns each node's fractional share: proportional to its weight, within the zone and
+    /// partition limits. Uses bisection, first across zones and then within each zone.
+    pub fn shares(&self, partitions: usize, total: usize) -> Vec<IdealShare> {
         let mut weights = vec![Vec::new(); self.zones.len()];
         for member in &self.members {
             weights[self.zone(member.id)].push(member.weight);
@@ -129,13 +129,13 @@ impl Ideal {
             } else {
                 Rounding::Free
             };
-            Share { replicas: node(member.weight, levels[zone]), rounding }
+            IdealShare { replicas: node(member.weight, levels[zone]), rounding }
         };
         self.members.iter().map(share).collect()
     }
 
-    /// Weights are respected: nobody is a whole replica away from its share.
-    pub fn check_shares(&self, table: &Table) {
+    /// Asserts that every node is less than one replica away from its share.
+    pub fn check_shares(&self, table: &OwnerTable) {
         let total = table.iter().map(Vec::len).sum();
         let shares = self.shares(table.len(), total);
         for ((member, share), held) in
@@ -146,36 +146,36 @@ impl Ideal {
         }
     }
 
-    /// The lowest number of replicas that the fullest of equal nodes can have.
+    /// Returns the lowest possible maximum replica count among nodes of equal weight.
     pub fn lowest_maximum(&self, partitions: usize, total: usize) -> usize {
         let zones = || 0..self.zones.len();
         let possible = |cap: usize| {
-            let room =
+            let capacity =
                 zones().map(|zone| (cap * self.sizes[zone]).min(partitions * self.most(zone)));
-            room.sum::<usize>() >= total
+            capacity.sum::<usize>() >= total
                 && zones().all(|zone| cap * self.sizes[zone] >= partitions * self.least(zone))
         };
         (0..).find(|cap| possible(*cap)).unwrap()
     }
 
-    /// The highest number that the emptiest can have.
+    /// Returns the highest possible minimum replica count among nodes of equal weight.
     pub fn highest_minimum(&self, partitions: usize, total: usize) -> usize {
         let zones = || 0..self.zones.len();
-        let possible = |floor: &usize| {
+        let possible = |minimum: &usize| {
             let need =
-                zones().map(|zone| (floor * self.sizes[zone]).max(partitions * self.least(zone)));
+                zones().map(|zone| (minimum * self.sizes[zone]).max(partitions * self.least(zone)));
             need.sum::<usize>() <= total
-                && zones().all(|zone| floor * self.sizes[zone] <= partitions * self.most(zone))
+                && zones().all(|zone| minimum * self.sizes[zone] <= partitions * self.most(zone))
         };
         (0..=partitions).take_while(possible).last().unwrap()
     }
 
-    /// Whether some other table gives every node as many replicas, obeys the zones and moves less.
+    /// Returns true if another table has the same replica counts, respects the zones and needs
+    /// fewer moves.
     ///
-    /// It does if there is a cycle of negative cost in the flow network partition → (partition,
-    /// zone) → node, where a replica at a node that did not have it before costs 1. Bellman and
-    /// Ford find one if there is one.
-    pub fn less_could_move(&self, before: &Table, after: &Table) -> bool {
+    /// Such a table exists if the flow network partition → (partition, zone) → node has a negative
+    /// cycle, where a replica on a new node costs 1. Bellman-Ford detects such a cycle.
+    pub fn has_cheaper_solution(&self, before: &OwnerTable, after: &OwnerTable) -> bool {
         let (zones, nodes) = (self.zones.len(), self.members.len());
         let hub = |partition: usize| nodes + partition * (zones + 1);
         let mut edges: Vec<(usize, usize, i64)> = Vec::new();
@@ -217,25 +217,25 @@ impl Ideal {
     }
 }
 
-/// What a node should hold.
+/// A node's fractional replica count.
 #[derive(Debug)]
-pub struct Share {
+pub struct IdealShare {
     pub replicas: f64,
     pub rounding: Rounding,
 }
 
-/// How many nodes may be rounded up together.
+/// The constraint on how many nodes may be rounded up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rounding {
-    /// So many that all replicas are placed.
+    /// As many as needed to assign all replicas.
     Free,
-    /// The zone holds what it must: as many as that takes.
+    /// Exactly as many as needed to reach this zone's fixed total.
     WithinZone(usize),
-    /// The zone is full: no more than that.
+    /// At most as many as fit in this zone, which is at its maximum.
     FullZone(usize),
 }
 
-/// The level at which a growing amount reaches its goal.
+/// Finds by bisection the level at which the increasing function `amount` reaches `goal`.
 fn level(goal: f64, amount: impl Fn(f64) -> f64) -> f64 {
     let (mut below, mut above) = (0.0, goal.max(1.0));
     for _ in 0..100 {
@@ -249,10 +249,15 @@ fn level(goal: f64, amount: impl Fn(f64) -> f64) -> f64 {
     above
 }
 
-/// Right number of owners, distinct, spread as evenly over the zones as can be. Returns the rules
-/// for more questions.
-pub fn check_valid(members: &[Member], partitions: usize, replicas: usize, table: &Table) -> Ideal {
-    let ideal = Ideal::new(members, replicas);
+/// Asserts that each partition has the right number of distinct owners, spread evenly over the
+/// zones. Returns the reference placement for further checks.
+pub fn check_valid(
+    members: &[Member],
+    partitions: usize,
+    replicas: usize,
+    table: &OwnerTable,
+) -> ReferencePlacement {
+    let ideal = ReferencePlacement::new(members, replicas);
     assert_eq!(table.len(), partitions);
     for owners in table {
         let mut distinct = owners.clone();
@@ -264,18 +269,18 @@ pub fn check_valid(members: &[Member], partitions: usize, replicas: usize, table
     ideal
 }
 
-/// A change of members moves the least that is possible, and who stays keeps the place.
-pub fn check_change(ideal: &Ideal, before: &Table, after: &Table) {
-    assert!(!ideal.less_could_move(before, after));
-    check_places(before, after);
+/// Asserts that a change uses the fewest moves and that remaining owners keep their slots.
+pub fn check_change(ideal: &ReferencePlacement, before: &OwnerTable, after: &OwnerTable) {
+    assert!(!ideal.has_cheaper_solution(before, after));
+    check_slots_retained(before, after);
 }
 
-/// Who stays an owner keeps the place, so that a successor stands where its predecessor stood.
-pub fn check_places(before: &Table, after: &Table) {
+/// Asserts that remaining owners keep their slots, so that a successor takes its predecessor's.
+pub fn check_slots_retained(before: &OwnerTable, after: &OwnerTable) {
     for (old, new) in before.iter().zip(after) {
-        for (place, owner) in old.iter().enumerate() {
+        for (slot, owner) in old.iter().enumerate() {
             let now = new.iter().position(|node| node == owner);
-            assert!(now.is_none_or(|now| now == place), "{old:?} became {new:?}");
+            assert!(now.is_none_or(|now| now == slot), "{old:?} became {new:?}");
         }
     }
 }

@@ -1,9 +1,8 @@
-//! Placements of 100 and of 1000 nodes: how even they are, and how little a change moves.
+//! Tests of balance and data movement with 100 and 1000 nodes.
 //!
-//! The measure of movement is what the quotas alone say: a node that shall hold more than it held
-//! must be sent the difference, so no plan moves less than `sum(max(0, quota - held))`. The quotas
-//! follow from weights and zones alone and are found by other means than the planner's. Figures of
-//! every case: `cargo test -p atoll-ring at_scale -- --nocapture`.
+//! No plan can move fewer than `sum(max(0, quota - held))` replicas, which serves as the lower
+//! bound. The quotas are computed from weights and zones independently of the planner. To print the
+//! results of every case, run `cargo test -p atoll-ring at_scale -- --nocapture`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,12 +10,13 @@ use std::collections::BTreeMap;
 use atoll_ring::{Member, Partitions, Placement};
 
 use crate::placement::ideal::{
-    Ideal, Rounding, Table, check_places, check_valid, held, member, moved, plan,
+    OwnerTable, ReferencePlacement, Rounding, check_slots_retained, check_valid, held, member,
+    moved, plan,
 };
 
-/// A number of nodes, in zones of about the same size.
+/// The parameters of a test cluster with zones of about equal size.
 #[derive(Clone, Copy)]
-struct Scale {
+struct ClusterShape {
     nodes: usize,
     replicas: usize,
     zones: usize,
@@ -26,21 +26,21 @@ struct Scale {
 #[derive(Clone, Copy, Debug)]
 enum Weights {
     Equal,
-    /// 1, 2, 3, 4 and 8, without any order.
+    /// Pseudo-random weights of 1, 2, 3, 4 and 8.
     Varied,
 }
 
-impl Scale {
+impl ClusterShape {
     fn partitions(self) -> usize {
         let recommended = Partitions::recommended(self.nodes as u32, self.replicas as u8);
         recommended.unwrap().count() as usize
     }
 
-    /// The node with this number.
+    /// Returns the member with this number.
     fn member(self, number: usize) -> Member {
         let weight = match self.weights {
             Weights::Equal => 1,
-            Weights::Varied => [1, 2, 3, 4, 8][SeededRng(number as u64).below(5)],
+            Weights::Varied => [1, 2, 3, 4, 8][PlacementRng(number as u64).below(5)],
         };
         member(number as u32, number % self.zones, weight)
     }
@@ -49,7 +49,7 @@ impl Scale {
         (1..=self.nodes).map(|number| self.member(number)).collect()
     }
 
-    /// What happens to a cluster: nodes of the next numbers join, others leave or change weight.
+    /// Returns the member lists after various joins, leaves and weight changes.
     fn changes(self) -> Vec<(&'static str, Vec<Member>)> {
         let grown = |by: usize| (1..=self.nodes + by).map(|number| self.member(number)).collect();
         let without = |step: usize, count: usize| {
@@ -79,32 +79,36 @@ impl Scale {
         ]
     }
 
-    fn plan(self, members: &[Member], before: Option<&Table>) -> Table {
+    fn plan(self, members: &[Member], before: Option<&OwnerTable>) -> OwnerTable {
         plan(members, self.partitions() as u32, self.replicas as u8, before).table
     }
 
-    /// Owners spread over zones, and every node within one partition of its share. Returns what
-    /// must have moved at the least.
-    fn check_even(self, members: &[Member], before: &Table, after: &Table) -> (Ideal, usize) {
+    /// Asserts that owners are spread over zones and every node is within one partition of its
+    /// share. Returns the lower bound on moves.
+    fn check_even(
+        self,
+        members: &[Member],
+        before: &OwnerTable,
+        after: &OwnerTable,
+    ) -> (ReferencePlacement, usize) {
         let ideal = check_valid(members, self.partitions(), self.replicas, after);
         ideal.check_shares(after);
         let bound = self.bound(&ideal, &held(before, members));
         (ideal, bound)
     }
 
-    /// What must move at the least, from quotas alone: `sum(max(0, quota - held))`. A quota is the
-    /// share rounded down, or up for as many nodes as it takes; here for those who hold so much
-    /// already, as long as there are any.
-    fn bound(self, ideal: &Ideal, held: &[usize]) -> usize {
+    /// Returns the lower bound `sum(max(0, quota - held))`. A quota is the share rounded down or
+    /// up, and nodes that already hold the higher count are rounded up first.
+    fn bound(self, ideal: &ReferencePlacement, held: &[usize]) -> usize {
         let shares = ideal.shares(self.partitions(), self.partitions() * self.replicas);
-        let mut pools: BTreeMap<Rounding, Pool> = BTreeMap::new();
+        let mut pools: BTreeMap<Rounding, RoundingPool> = BTreeMap::new();
         for (share, held) in shares.iter().zip(held) {
             let pool = pools.entry(share.rounding).or_default();
-            let whole = (share.replicas + 1e-6).floor();
-            let fraction = (share.replicas - whole).max(0.0);
-            pool.gains += (whole as usize).saturating_sub(*held);
+            let rounded_down = (share.replicas + 1e-6).floor();
+            let fraction = (share.replicas - rounded_down).max(0.0);
+            pool.gains += (rounded_down as usize).saturating_sub(*held);
             pool.fractions += fraction;
-            pool.hold_more += usize::from(fraction > 1e-6 && *held > whole as usize);
+            pool.hold_more += usize::from(fraction > 1e-6 && *held > rounded_down as usize);
         }
         let (mut gains, mut to_round_up, mut hold_more) = (0, 0.0, 0);
         for (rounding, pool) in pools {
@@ -125,9 +129,9 @@ impl Scale {
         gains + (to_round_up.round() as usize).saturating_sub(hold_more)
     }
 
-    /// Plans all changes from a fresh table and checks each; `most` is what a change may move above
-    /// the bound, in percent. Returns what else there is to check.
-    fn check_changes(self, percent_max: f64) -> Vec<(Ideal, Table, Table)> {
+    /// Plans each change from a fresh table and asserts that it exceeds the lower bound by at most
+    /// `percent_max` percent. Returns the plans for further checks.
+    fn check_changes(self, percent_max: f64) -> Vec<(ReferencePlacement, OwnerTable, OwnerTable)> {
         let members = self.members();
         let before = self.plan(&members, None);
         self.check_even(&members, &before, &before);
@@ -135,15 +139,15 @@ impl Scale {
         for (change, members) in self.changes() {
             let after = self.plan(&members, Some(&before));
             let (ideal, bound) = self.check_even(&members, &before, &after);
-            check_places(&before, &after);
+            check_slots_retained(&before, &after);
             let moved = moved(&before, &after);
             let percent = percent_above(moved, bound);
-            let Scale { nodes, replicas, zones, weights } = self;
+            let ClusterShape { nodes, replicas, zones, weights } = self;
             println!(
                 "{nodes:5} nodes x {replicas}, {zones:2} zones, {weights:?} weights, {change:21}: \
                  moved {moved:6}, bound {bound:6}, {percent:+.1} %"
             );
-            assert!(moved >= bound, "{change}: moved {moved}, and {bound} is no bound");
+            assert!(moved >= bound, "{change}: moved {moved}, below the lower bound {bound}");
             assert!(percent <= percent_max, "{change}: moved {moved}, bound {bound}");
             plans.push((ideal, before.clone(), after));
         }
@@ -151,14 +155,14 @@ impl Scale {
     }
 }
 
-/// Nodes that share out some replicas among them.
+/// A group of nodes whose shares are rounded together.
 #[derive(Default)]
-struct Pool {
-    /// What they gain if all are rounded down.
+struct RoundingPool {
+    /// The replicas gained if all shares are rounded down.
     gains: usize,
-    /// Together, how many must be rounded up.
+    /// The sum of the fractional parts, which is the number of shares to round up.
     fractions: f64,
-    /// How many hold more than rounded down already.
+    /// The number of nodes that already hold more than their share rounded down.
     hold_more: usize,
 }
 
@@ -169,10 +173,10 @@ fn percent_above(moved: usize, bound: usize) -> f64 {
     }
 }
 
-/// A seeded row of numbers (splitmix64).
-struct SeededRng(u64);
+/// A seeded pseudo-random number generator (splitmix64).
+struct PlacementRng(u64);
 
-impl SeededRng {
+impl PlacementRng {
     fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -181,79 +185,79 @@ impl SeededRng {
     }
 }
 
-/// Without zones, with as many as replicas and with two more or above, 100 nodes: every change
-/// moves what the quotas ask for and at most 5 % more.
+/// With 100 nodes and one zone, as many zones as replicas, or at least two more, every change moves
+/// at most 5 % more than the lower bound.
 #[test]
-fn at_scale_100_nodes() {
+fn at_scale_100_nodes_move_near_the_lower_bound() {
     for weights in [Weights::Equal, Weights::Varied] {
         for (replicas, zones) in [(3, 1), (3, 3), (3, 5), (3, 8), (5, 1), (5, 5), (5, 10)] {
-            Scale { nodes: 100, replicas, zones, weights }.check_changes(5.0);
+            ClusterShape { nodes: 100, replicas, zones, weights }.check_changes(5.0);
         }
     }
 }
 
-/// 1000 nodes likewise.
+/// The same bound holds for 1000 nodes.
 #[test]
-fn at_scale_1000_nodes() {
+fn at_scale_1000_nodes_move_near_the_lower_bound() {
     for weights in [Weights::Equal, Weights::Varied] {
         for zones in [1, 3, 5] {
-            Scale { nodes: 1000, replicas: 3, zones, weights }.check_changes(5.0);
+            ClusterShape { nodes: 1000, replicas: 3, zones, weights }.check_changes(5.0);
         }
     }
 }
 
-/// Where zones are fewer than replicas, or one more, a vacant place must often be taken in a
-/// certain zone while nodes of another are to gain. That costs moves which quotas know nothing of;
-/// but no table with these quotas and zones moves less.
+/// With fewer zones than replicas, or one more, a vacant slot must often be filled from one zone
+/// while another is below its quota. This exceeds the lower bound, but is still optimal for these
+/// quotas and zones.
 #[test]
-fn at_scale_tight_zones() {
+fn at_scale_tight_zones_still_use_the_fewest_moves() {
     for (replicas, zones) in [(3, 2), (3, 4), (5, 3), (5, 4), (5, 6)] {
-        let scale = Scale { nodes: 100, replicas, zones, weights: Weights::Equal };
+        let scale = ClusterShape { nodes: 100, replicas, zones, weights: Weights::Equal };
         for (ideal, before, after) in scale.check_changes(60.0) {
-            assert!(!ideal.less_could_move(&before, &after));
+            assert!(!ideal.has_cheaper_solution(&before, &after));
         }
     }
 }
 
-/// Thirty changes one after the other, drawn by chance: the last one moves as little and ends as
-/// even as the first one. Chance makes the zones uneven, so now and then one change out of five
-/// zones costs more than 5 %; then no table with these quotas and zones moves less.
+/// Balance and movement do not degrade over thirty random changes. Zones become uneven, so with
+/// five zones a change occasionally exceeds the bound by more than 5 %; it must then still be
+/// optimal.
 #[test]
-fn at_scale_thirty_changes() {
+fn at_scale_random_changes_do_not_degrade_placement() {
     for (seed, zones, weights) in [
         (1, 1, Weights::Varied),
         (2, 3, Weights::Equal),
         (3, 3, Weights::Varied),
         (4, 5, Weights::Varied),
     ] {
-        let scale = Scale { nodes: 100, replicas: 3, zones, weights };
-        let mut chance = SeededRng(seed);
+        let scale = ClusterShape { nodes: 100, replicas: 3, zones, weights };
+        let mut rng = PlacementRng(seed);
         let mut members = scale.members();
         let mut before = scale.plan(&members, None);
         let (mut moved_in_all, mut bound_in_all) = (0, 0);
         for number in 1..=30 {
-            match chance.below(3) {
+            match rng.below(3) {
                 0 => {
-                    for extra in 0..=chance.below(4) {
+                    for extra in 0..=rng.below(4) {
                         members.push(scale.member(1000 + 10 * number + extra));
                     }
                 }
                 1 => {
-                    for _ in 0..=chance.below(4) {
-                        members.remove(chance.below(members.len()));
+                    for _ in 0..=rng.below(4) {
+                        members.remove(rng.below(members.len()));
                     }
                 }
                 _ => {
-                    let index = chance.below(members.len());
-                    members[index].weight = 1 + chance.below(8) as u32;
+                    let index = rng.below(members.len());
+                    members[index].weight = 1 + rng.below(8) as u32;
                 }
             }
             let after = scale.plan(&members, Some(&before));
             let (ideal, bound) = scale.check_even(&members, &before, &after);
-            check_places(&before, &after);
+            check_slots_retained(&before, &after);
             let moved = moved(&before, &after);
             assert!(
-                percent_above(moved, bound) <= 5.0 || !ideal.less_could_move(&before, &after),
+                percent_above(moved, bound) <= 5.0 || !ideal.has_cheaper_solution(&before, &after),
                 "{number}: moved {moved}, bound {bound}"
             );
             moved_in_all += moved;
@@ -269,19 +273,19 @@ fn at_scale_thirty_changes() {
     }
 }
 
-/// The same change planned with the members in another order, and again: the same table.
+/// Shuffling the members yields the same table.
 #[test]
 fn at_scale_the_order_of_members_does_not_matter() {
     for nodes in [100, 1000] {
-        let scale = Scale { nodes, replicas: 3, zones: 3, weights: Weights::Varied };
+        let scale = ClusterShape { nodes, replicas: 3, zones: 3, weights: Weights::Varied };
         let members = scale.members();
         let fresh = scale.plan(&members, None);
         let (_, fewer) = scale.changes().swap_remove(5);
         let after = scale.plan(&fewer, Some(&fresh));
-        let mut chance = SeededRng(7);
+        let mut rng = PlacementRng(7);
         let mut shuffled = |mut members: Vec<Member>| {
             for index in (1..members.len()).rev() {
-                members.swap(index, chance.below(index + 1));
+                members.swap(index, rng.below(index + 1));
             }
             members
         };

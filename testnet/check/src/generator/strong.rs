@@ -1,102 +1,118 @@
-//! What clients want of strong keys: to put on condition, to count, to see.
+//! Generates random operations on strong keys: conditional writes, increments and reads.
 
 use atoll_antientropy::{Increment, Operation};
-use atoll_paxos::Condition;
+use atoll_paxos::ChangeCondition;
 use bytes::Bytes;
 
 use crate::history::{
     Op,
-    strong::{If, Says, Wish},
+    strong::{StrongOperation, StrongPrecondition, StrongResult},
 };
 
-/// What a client was told last of a key.
+/// The last state of a key that a client observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct ObservedState {
     /// The revision.
     pub revision: u64,
-    /// The value; none, if there was none.
+    /// The value, if the key had one.
     pub value: Option<i64>,
 }
 
-impl Seen {
-    /// What an answer tells of the key as it is now.
+impl ObservedState {
+    /// Returns the state of the key according to a reply, if the reply reveals it.
     #[must_use]
-    pub fn told(op: Op, wish: Wish, says: &Says) -> Option<Seen> {
-        match *says {
-            Says::Found { revision, value } => Some(Seen { revision, value }),
-            Says::Done { revision, sum, .. } => {
-                let own = matches!(wish, Wish::Put(_)).then(|| op.cast_signed());
-                Some(Seen { revision, value: sum.or(own) })
+    pub fn from_reply(
+        op: Op,
+        operation: StrongOperation,
+        reply: &StrongResult,
+    ) -> Option<ObservedState> {
+        match *reply {
+            StrongResult::Found { revision, value } => Some(ObservedState { revision, value }),
+            StrongResult::Done { revision, sum, .. } => {
+                let own = matches!(operation, StrongOperation::Put(_)).then(|| op.cast_signed());
+                Some(ObservedState { revision, value: sum.or(own) })
             }
-            Says::Met { .. }
-            | Says::NotMet { .. }
-            | Says::Outdated
-            | Says::Failed { .. }
-            | Says::Silence => None,
+            StrongResult::Met { .. }
+            | StrongResult::NotMet { .. }
+            | StrongResult::Outdated
+            | StrongResult::Failed { .. }
+            | StrongResult::NoResponse => None,
         }
     }
 }
 
-/// Draws what is wanted of a key. `below` gives a random number below the one it is given.
-pub fn wish(is_counted: bool, seen: Option<Seen>, mut below: impl FnMut(u64) -> u64) -> Wish {
+/// Generates an operation on a key. `below(n)` must return a random number in `0..n`.
+pub fn random_operation(
+    is_counted: bool,
+    observed: Option<ObservedState>,
+    mut below: impl FnMut(u64) -> u64,
+) -> StrongOperation {
     if below(1000) < 350 {
-        return Wish::Get;
+        return StrongOperation::Get;
     }
     if is_counted {
-        return Wish::Add([1, 1, 2][below(3) as usize]);
+        return StrongOperation::Add([1, 1, 2][below(3) as usize]);
     }
-    let only_if = match (below(10), seen) {
-        (0..=2, Some(seen)) => If::Revision(seen.revision),
-        (3, Some(Seen { value: Some(value), .. })) => If::Value(value),
-        (4 | 5, _) => If::Absent,
-        _ => If::Always,
+    let only_if = match (below(10), observed) {
+        (0..=2, Some(observed)) => StrongPrecondition::Revision(observed.revision),
+        (3, Some(ObservedState { value: Some(value), .. })) => StrongPrecondition::Value(value),
+        (4 | 5, _) => StrongPrecondition::Absent,
+        _ => StrongPrecondition::Always,
     };
-    if below(1000) < 200 { Wish::Delete(only_if) } else { Wish::Put(only_if) }
+    if below(1000) < 200 { StrongOperation::Delete(only_if) } else { StrongOperation::Put(only_if) }
 }
 
-/// Draws what a transaction wants of a key.
-pub fn part(is_counted: bool, seen: Option<Seen>, below: impl FnMut(u64) -> u64) -> Wish {
-    match (wish(is_counted, seen, below), seen) {
-        (Wish::Get, Some(seen)) => Wish::Check(If::Revision(seen.revision)),
-        (Wish::Get, None) => Wish::Check(If::Always),
-        (wish, _) => wish,
+/// Generates one operation of a transaction.
+pub fn random_transaction_part(
+    is_counted: bool,
+    observed: Option<ObservedState>,
+    below: impl FnMut(u64) -> u64,
+) -> StrongOperation {
+    match (random_operation(is_counted, observed, below), observed) {
+        (StrongOperation::Get, Some(observed)) => {
+            StrongOperation::Check(StrongPrecondition::Revision(observed.revision))
+        }
+        (StrongOperation::Get, None) => StrongOperation::Check(StrongPrecondition::Always),
+        (operation, _) => operation,
     }
 }
 
-/// The wish of an operation as it is sent; none, if it changes nothing.
-pub fn change(op: i64, wish: Wish) -> Option<Operation> {
-    Some(match wish {
-        Wish::Get | Wish::Check(_) => return None,
-        Wish::Put(_) => Operation::Put { value: bytes(op), expires_ms: None },
-        Wish::Delete(_) => Operation::Clear,
-        Wish::Add(by) => Operation::Increment(Increment::Once(by)),
+/// Converts an operation to the change that is sent, or `None` if it changes nothing.
+pub fn change(op: i64, operation: StrongOperation) -> Option<Operation> {
+    Some(match operation {
+        StrongOperation::Get | StrongOperation::Check(_) => return None,
+        StrongOperation::Put(_) => Operation::Put { value: bytes(op), expires_ms: None },
+        StrongOperation::Delete(_) => Operation::Clear,
+        StrongOperation::Add(by) => Operation::Increment(Increment::Once(by)),
     })
 }
 
-/// What must be so for it.
-pub fn condition(wish: Wish) -> Condition {
-    let only_if = match wish {
-        Wish::Put(only_if) | Wish::Delete(only_if) | Wish::Check(only_if) => only_if,
-        Wish::Get | Wish::Add(_) => If::Always,
+/// Returns the operation's precondition.
+pub fn condition(operation: StrongOperation) -> ChangeCondition {
+    let only_if = match operation {
+        StrongOperation::Put(only_if)
+        | StrongOperation::Delete(only_if)
+        | StrongOperation::Check(only_if) => only_if,
+        StrongOperation::Get | StrongOperation::Add(_) => StrongPrecondition::Always,
     };
     match only_if {
-        If::Always => Condition::None,
-        If::Revision(revision) => Condition::Revision(revision),
-        If::Absent => Condition::Absent,
-        If::Value(value) => Condition::value(&bytes(value)),
+        StrongPrecondition::Always => ChangeCondition::None,
+        StrongPrecondition::Revision(revision) => ChangeCondition::Revision(revision),
+        StrongPrecondition::Absent => ChangeCondition::Absent,
+        StrongPrecondition::Value(value) => ChangeCondition::value(&bytes(value)),
     }
 }
 
-/// A number as it is put. Some are long: they begin with zeros.
+/// Encodes a number as a value. Some values are padded with zeros to make them large.
 fn bytes(number: i64) -> Bytes {
     let width = [0, 0, 40, 1000, 8000][number.rem_euclid(5) as usize];
     format!("{number:0width$}").into()
 }
 
-/// The number that a value stands for.
+/// Decodes the number in a value.
 ///
 /// # Panics
-/// If it is none: nobody else writes these keys.
+/// If the value is not a number. Only the workload writes these keys.
 pub fn number(value: &[u8]) -> i64 {
     let text = std::str::from_utf8(value).ok();
     text.and_then(|text| text.parse().ok()).expect("clients write numbers")

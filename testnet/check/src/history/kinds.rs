@@ -1,127 +1,124 @@
-//! The lines about values that are no registers, or are registers inside maps.
+//! History events for CRDT values: counters, sets, flags, maxima, LWW values and maps, including
+//! registers inside maps.
 //!
-//! ```text
-//! {"asked":{"op":7,"at_us":1200,"session":2,"key":"set/a","touches":[{"place":"","deed":{"add":["x"]}}],"context":null,...}}
-//! {"answered":{"op":7,"at_us":3400,"reply":{"stored":{"dot":[1,1,9]}}}}
-//! {"keeps":{"node":1,"key":"set/a","owner":true,"readable":true,"shown":[["",{"elements":["x"]}]],"context":[[1,1,0,9]]}}
-//! ```
+//! A value is recorded as **fields**. A value that is not a map has one field with the path `""`; a
+//! map has one per entry, named by its path. Each check therefore handles one kind at one path, at
+//! any depth.
 //!
-//! A value is told as **places**: one, `""`, for a value that is no map; one per field for a map, named by the way to it. So
-//! each judge sees one kind in one place, wherever that lies.
-//!
-//! **What was seen** stands here as an exact context, which whoever records takes out of the token: with a change what its
-//! writer says, with an answer what it claims to know.
+//! **Contexts are exact** here. The recorder decodes them from the tokens: the context that a write
+//! sends, and the context that a read returns.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Dot, Effect, Levels, Op};
+use super::{FailureEffect, HistoryDot, Levels, Op};
 
-/// Exactly which events: node, incarnation, after, up to. In order, disjoint.
-pub type Known = Vec<(u32, u32, u64, u64)>;
+/// An exact set of dots, as sorted, disjoint ranges: (node, incarnation, exclusive start, inclusive
+/// end).
+pub type ContextRanges = Vec<(u32, u32, u64, u64)>;
 
-/// Somebody asks.
+/// The start of a CRDT operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Asked {
-    /// Its number, in one row with those of all other operations.
+pub struct CrdtRequest {
+    /// The operation ID, from the same sequence as all other operations.
     pub op: Op,
-    /// As in [`super::Event::Begin`].
+    /// As in [`super::HistoryEvent::Begin`].
     pub at_us: u64,
-    /// Who asks.
+    /// The client.
     pub session: u32,
-    /// The key, with its bucket before it.
+    /// The key, prefixed with its bucket.
     pub key: String,
-    /// What is changed; nothing: it is a read.
-    pub touches: Vec<Touch>,
-    /// What the writer says that it has seen; none = it says nothing.
-    pub context: Option<Known>,
-    /// The levels asked for.
-    pub with: Levels,
+    /// The updates. Empty for a read.
+    pub updates: Vec<CrdtUpdate>,
+    /// The context sent with the write, if any.
+    pub context: Option<ContextRanges>,
+    /// The requested consistency levels.
+    pub levels: Levels,
 }
 
-/// What happens to one place.
+/// An update of one field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Touch {
-    /// Where.
-    pub place: String,
-    /// What.
-    pub deed: Deed,
+pub struct CrdtUpdate {
+    /// The path of the field.
+    pub path: String,
+    /// The action.
+    pub action: CrdtAction,
 }
 
-/// What a change does to one place.
+/// The action of an update on one field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Deed {
-    /// Counter: this session has added so much in all, with its change of this number.
+pub enum CrdtAction {
+    /// Counter: an idempotent session increment.
     Count {
-        /// The session's number in counters.
+        /// The counter session ID.
         by: u64,
-        /// Which change.
+        /// The sequence number within the session.
         sequence: u64,
-        /// All of it.
+        /// The session's total, including this increment.
         total: i64,
     },
-    /// Counter: so much more, whenever it is carried out.
+    /// Counter: adds this amount each time the request is executed.
     Once(i64),
-    /// Set.
+    /// Set: adds elements.
     Add(Vec<String>),
-    /// Set.
+    /// Set: removes elements.
     Remove(Vec<String>),
-    /// Flag.
+    /// Flag: turns it on.
     Enable,
-    /// Flag.
+    /// Flag: turns it off.
     Disable,
-    /// Max.
+    /// Maximum: raises it to at least this number.
     Raise(i64),
-    /// Lww: the value is the operation's number.
-    Stamp,
-    /// A register in a map: likewise.
+    /// LWW value: writes the operation's ID.
+    PutLww,
+    /// Register in a map: writes the operation's ID.
     Put,
-    /// What was seen of this place, and of all below it, goes.
+    /// Removes the observed state of this field and of all fields below it.
     Clear,
 }
 
-/// What was answered.
+/// The result of a CRDT operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Told {
-    /// A change is acknowledged.
+pub enum CrdtReply {
+    /// The update was acknowledged.
     Stored {
-        /// Its event.
-        dot: Dot,
+        /// The dot of the update.
+        dot: HistoryDot,
     },
-    /// A read has its answer.
+    /// The read succeeded.
     Found {
-        /// What is there, place by place; places with nothing are left out.
-        shown: Vec<(String, Shown)>,
-        /// What the answer claims to know.
-        context: Known,
+        /// The values by path. Empty fields are omitted.
+        fields: Vec<(String, CrdtValue)>,
+        /// The context of the response.
+        context: ContextRanges,
     },
-    /// It did not succeed.
+    /// The operation failed.
     Failed {
-        /// What that left behind.
-        effect: Effect,
-        /// The error's word.
+        /// Whether the update took effect.
+        effect: FailureEffect,
+        /// The error code.
         code: String,
     },
-    /// No answer ever came.
-    Silence,
+    /// No response was received.
+    NoResponse,
 }
 
-/// The answer is heard.
+/// The end of a CRDT operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answered {
-    /// Which operation.
+pub struct CrdtResponse {
+    /// The operation ID.
     pub op: Op,
-    /// When.
+    /// The time in microseconds.
     pub at_us: u64,
-    /// What it said.
-    pub reply: Told,
+    /// The result.
+    pub reply: CrdtReply,
 }
 
-/// What one place shows.
+/// The value of one field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Shown {
+pub enum CrdtValue {
     /// Counter.
     Number(i64),
     /// Set, ascending.
@@ -130,27 +127,27 @@ pub enum Shown {
     IsOn(bool),
     /// Max.
     Greatest(i64),
-    /// Lww: who wrote it.
+    /// LWW value: the operation that wrote it.
     Latest(Op),
-    /// A register in a map: who wrote them, ascending.
+    /// Register in a map: the operations that wrote its siblings, ascending.
     Values(Vec<Op>),
 }
 
-/// What one disk holds of such a key in the end.
+/// The final state of a CRDT value on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Keeps {
-    /// Whose disk.
+pub struct CrdtReplicaState {
+    /// The node.
     pub node: u32,
-    /// The key, with its bucket before it.
+    /// The key, prefixed with its bucket.
     pub key: String,
     /// Whether the node owns the key.
     pub owner: bool,
-    /// Whether it can be read.
+    /// Whether the record can be decoded.
     pub readable: bool,
-    /// A fingerprint of all that it holds: equal states, equal fingerprints.
+    /// A hash of the stored state.
     pub digest: u64,
-    /// What it shows.
-    pub shown: Vec<(String, Shown)>,
-    /// What it knows.
-    pub context: Known,
+    /// The values by path.
+    pub fields: Vec<(String, CrdtValue)>,
+    /// The causal context.
+    pub context: ContextRanges,
 }

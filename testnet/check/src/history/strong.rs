@@ -1,120 +1,117 @@
-//! The lines about strong keys: one value at a time, on which its owners agree.
+//! History events for strong keys.
 //!
-//! ```text
-//! {"wants":{"op":7,"at_us":1200,"session":2,"key":"strong/a","wish":{"put":{"revision":12}}}}
-//! {"decided":{"op":7,"at_us":3400,"reply":{"done":{"revision":15,"before":12,"sum":null}}}}
-//! ```
+//! **One operation covers all retries** of its client: it starts with the first attempt and ends
+//! with the last response. A put writes the operation's ID and a counter holds its sum, so all
+//! values are integers.
 //!
-//! **One operation is one wish**, however often its client has sent it: it begins when it is sent first, and ends with the last answer. What
-//! is put is the operation's number; a counted value is its sum. So all values are whole numbers.
-//!
-//! The wishes of a transaction, and the reads of a snapshot, follow each other, and each names the first of them (`with`).
+//! The operations of a transaction, and the reads of a snapshot, are consecutive, and each refers
+//! to the first one (`transaction`).
 
 use serde::{Deserialize, Serialize};
 
-use super::{Effect, Op};
+use super::{FailureEffect, Op};
 
-/// Somebody wants something.
+/// The start of an operation on a strong key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wants {
-    /// Its number, in one row with those of all other operations.
+pub struct StrongInvocation {
+    /// The operation ID, from the same sequence as all other operations.
     pub op: Op,
-    /// As in [`super::Event::Begin`].
+    /// As in [`super::HistoryEvent::Begin`].
     pub at_us: u64,
-    /// Who wants it.
+    /// The client.
     pub session: u32,
-    /// The key, with its bucket before it.
+    /// The key, prefixed with its bucket.
     pub key: String,
-    /// What.
-    pub wish: Wish,
-    /// The first of the wishes that are one transaction, or one snapshot; none: it is one by itself.
+    /// The operation.
+    pub operation: StrongOperation,
+    /// The first operation of the same transaction or snapshot. `None` for a single operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub with: Option<Op>,
-    /// The token of the lock under which it is done; none: there is no lock.
+    pub transaction: Option<Op>,
+    /// The fencing token, if the operation runs under a lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<u64>,
 }
 
-/// What is wanted.
+/// An operation on a strong key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Wish {
-    /// To see the value.
+pub enum StrongOperation {
+    /// Reads the value.
     Get,
-    /// That the operation's number is the value.
-    Put(If),
-    /// That there is none.
-    Delete(If),
-    /// That so much is added; no value counts as 0.
+    /// Writes the operation's ID as the value.
+    Put(StrongPrecondition),
+    /// Deletes the value.
+    Delete(StrongPrecondition),
+    /// Adds this amount. A missing value counts as 0.
     Add(i64),
-    /// That this is so, in a transaction that changes other keys.
-    Check(If),
+    /// Checks a condition in a transaction that changes other keys.
+    Check(StrongPrecondition),
 }
 
-/// What must be so.
+/// The precondition of a strong operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum If {
-    /// Nothing.
+pub enum StrongPrecondition {
+    /// No condition.
     Always,
-    /// The value is of this revision.
+    /// The key has this revision.
     Revision(u64),
-    /// There is no value.
+    /// The key has no value.
     Absent,
-    /// The value is this one.
+    /// The key has this value.
     Value(i64),
 }
 
-/// What came of it.
+/// The end of an operation on a strong key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Decided {
-    /// Of which operation.
+pub struct StrongCompletion {
+    /// The operation ID.
     pub op: Op,
-    /// When that was heard.
+    /// The time in microseconds.
     pub at_us: u64,
-    /// What was said.
-    pub reply: Says,
+    /// The result.
+    pub reply: StrongResult,
 }
 
-/// What was said.
+/// The result of an operation on a strong key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Says {
-    /// It was done.
+pub enum StrongResult {
+    /// The write was applied.
     Done {
-        /// The revision of the value that it made.
+        /// The new revision.
         revision: u64,
-        /// The one that it replaced.
+        /// The previous revision.
         before: u64,
-        /// The sum, if something was added.
+        /// The new sum, for an addition.
         sum: Option<i64>,
     },
-    /// What was to be so is, in a transaction that was done.
+    /// The condition of a check held, and its transaction committed.
     Met {
         /// The revision of the value.
         revision: u64,
     },
-    /// What was to be so is not.
+    /// The precondition did not hold.
     NotMet {
-        /// What is there.
+        /// The current revision.
         revision: u64,
     },
-    /// The key has seen a greater token than the one it came with; nothing was changed.
+    /// The key has seen a higher fencing token. Nothing was changed.
     Outdated,
-    /// The value.
+    /// The read succeeded.
     Found {
-        /// Its revision; 0: there never was one.
+        /// The revision, or 0 if the key was never written.
         revision: u64,
-        /// None: there is none.
+        /// The value, if the key has one.
         value: Option<i64>,
     },
-    /// It did not succeed.
+    /// The operation failed.
     Failed {
-        /// What that left behind.
-        effect: Effect,
-        /// The error's word.
+        /// Whether the write took effect.
+        effect: FailureEffect,
+        /// The error code.
         code: String,
     },
-    /// No answer ever came.
-    Silence,
+    /// No response was received.
+    NoResponse,
 }

@@ -1,91 +1,92 @@
-//! What copies and backups do to a cluster: nothing looks wrong to whoever starts on one.
+//! Faults based on disk copies, which a node cannot detect locally when it starts from one.
 
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
-use atoll_check::Event;
+use atoll_check::HistoryEvent;
 use atoll_node::{
     UnverifiedStart,
-    storage::{Space, memory::MemoryStore, meta, rows},
+    storage::{Keyspace, memory::MemoryStore, meta, rows},
 };
 use atoll_ring::NodeId;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Nemesis, What, shapes::pairs};
+use super::{Nemesis, NemesisEffect, shapes::pairs};
 use crate::{
-    cluster::Cluster,
-    durable_copies::{self, Whole},
-    faults::Kind,
-    world::World,
+    cluster::SimCluster,
+    durable_copies::{self, DurableState},
+    faults::SimFaultKind,
+    world::SimWorld,
 };
 
-/// Copies of all disks, and when they take their place.
+/// A rollback in progress: copies of all disks, and the time at which they are restored.
 pub(super) struct Rollback {
-    /// When the first copy was made: what was acknowledged before that is in them.
+    /// The time of the first copy. The copies contain all writes acknowledged before it.
     since_us: u64,
-    /// What the disks held then. A node may hand something to another between their two copies, a hint say. It is missing in
-    /// both then, and no node could bring it back.
-    held: Whole,
+    /// The contents of the disks at that time. A node may hand data, such as a hint, to another
+    /// node between their two copies. The data is then in neither copy and cannot be recovered.
+    durable_state: DurableState,
     copies: Vec<(NodeId, MemoryStore)>,
-    /// Nodes of which there is no copy yet, and when the next one is made.
+    /// Nodes not yet copied. `next` is the time of the next copy.
     missing: Vec<NodeId>,
     next: Instant,
-    /// How long after the last copy the cluster goes on.
-    goes_on: Duration,
+    /// The time between the last copy and the rollback.
+    restore_delay: Duration,
     damaged: BTreeSet<(NodeId, Bytes)>,
 }
 
-/// A start comes at least so long after the end of the process before it: putting a disk back takes its time. Counters of two
-/// starts within one second may meet.
-const PUT_BACK_MS: u64 = 1100;
+/// The minimum time between stopping a node and starting it from a restored disk. The counters of
+/// two starts within one second could collide.
+const RESTORE_DELAY_MS: u64 = 1100;
 
 impl Nemesis {
-    /// Puts one disk back to an older copy, or takes its last batches without a trace. The node
-    /// then starts alone, without one peer, or with all of them.
-    pub(super) fn restore_one(&mut self, world: &mut World, node: NodeId) -> Option<String> {
+    /// Restores one disk from an older copy, or drops its last batches undetectably. The node then
+    /// starts partitioned from all peers, from one, or from none.
+    pub(super) fn restore_one(&mut self, world: &mut SimWorld, node: NodeId) -> Option<String> {
         let waits = world.cluster.unverified_start == UnverifiedStart::Wait;
         let copy = match self.copies.get(&node) {
-            Some(copy) if !waits || self.chance.happens(500) => copy.copy(),
+            Some(copy) if !waits || self.rng.happens(500) => copy.copy(),
             _ if waits => {
-                let copy = world.cluster.machine(node).store.twin();
-                copy.lose_tail(self.chance.of(&[1, 5, 30, 200]));
+                let copy = world.cluster.machine(node).store.clone_state();
+                copy.lose_tail(self.rng.choose(&[1, 5, 30, 200]));
                 copy
             }
             _ => return None,
         };
-        if !world.leaves_somebody_sure(node) || self.rollback.is_some() {
+        if !world.has_other_verified_owner(node) || self.rollback.is_some() {
             return None;
         }
-        // what a copy of a removed node is given before it hears of that ends with it: see the known limits
+        // Known limitation: writes sent to a restored copy of a removed node are lost if they
+        // arrive before it learns of its removal.
         if !world.cluster.is_member(node)
-            || !durable_copies::allows(&world.cluster, &[(node, copy.copy())])
-            // nothing is promised for a write that no second owner had acknowledged
-            || !durable_copies::others_hold(&world.cluster, node)
-            || !(waits || is_noticed_by_all(&world.cluster, node, &copy))
+            || !durable_copies::is_fault_safe(&world.cluster, &[(node, copy.copy())])
+            // There is no guarantee for a write that only one owner acknowledged.
+            || !durable_copies::other_owners_cover(&world.cluster, node)
+            || !(waits || is_detectable_by_all(&world.cluster, node, &copy))
         {
-            world.figures.forbidden += 1;
+            world.stats.skipped_faults += 1;
             return None;
         }
         world.cluster.crash(node, 0);
-        world.cluster.put_back(node, &copy);
-        world.excuse_what_is_gone();
-        world.forgetful.insert(node, false);
-        world.newcomer = Some(node);
+        world.cluster.restore_disk(node, &copy);
+        world.exempt_lost_writes();
+        world.recovering.insert(node, false);
+        world.restarted_node = Some(node);
         let mut others: Vec<NodeId> =
             world.cluster.nodes().into_iter().filter(|other| *other != node).collect();
-        match self.chance.below(3) {
+        match self.rng.below(3) {
             0 => others.clear(),
-            1 => others = vec![self.chance.of(&others)],
+            1 => others = vec![self.rng.choose(&others)],
             _ => {}
         }
-        self.lasts_a_while(What::Cut(pairs(&[node], &others)));
-        self.lasts(PUT_BACK_MS, What::Down(node));
-        Some(format!("{node} is restored in place, and starts cut off from {others:?}"))
+        self.activate_randomly(NemesisEffect::Cut(pairs(&[node], &others)));
+        self.activate(RESTORE_DELAY_MS, NemesisEffect::Down(node));
+        Some(format!("{node} is restored from a copy and starts partitioned from {others:?}"))
     }
 
-    /// Begins to copy all disks: at once, or one after the other.
-    pub(super) fn begin_rollback(&mut self, world: &mut World) -> Option<String> {
-        if self.rollback.is_some() || !world.forgetful.is_empty() || !world.damaged.is_empty() {
+    /// Starts copying all disks, either at once or one after another.
+    pub(super) fn begin_rollback(&mut self, world: &mut SimWorld) -> Option<String> {
+        if self.rollback.is_some() || !world.recovering.is_empty() || !world.damaged.is_empty() {
             return None;
         }
         if world.cluster.corrupt_node().is_some() {
@@ -93,19 +94,19 @@ impl Nemesis {
         }
         self.rollback = Some(Rollback {
             since_us: world.recorder.now_us(),
-            held: Whole::of(&world.cluster, &[]),
+            durable_state: DurableState::from_cluster(&world.cluster, &[]),
             copies: Vec::new(),
             missing: world.cluster.nodes(),
             next: Instant::now(),
-            goes_on: Duration::from_millis(self.chance.between(500, 15_000)),
+            restore_delay: Duration::from_millis(self.rng.between(500, 15_000)),
             damaged: BTreeSet::new(),
         });
-        self.apart_ms = self.chance.of(&[0, 0, 300, 1500]);
-        Some(format!("all disks are copied, {} ms apart", self.apart_ms))
+        self.copy_interval_ms = self.rng.choose(&[0, 0, 300, 1500]);
+        Some(format!("all disks are copied, {} ms apart", self.copy_interval_ms))
     }
 
-    /// Makes the next copies, and puts all back when it is time.
-    pub(super) fn go_on_with_rollback(&mut self, world: &mut World) {
+    /// Takes the next copies, and restores all disks when the delay has passed.
+    pub(super) fn advance_rollback(&mut self, world: &mut SimWorld) {
         let Some(rollback) = &mut self.rollback else { return };
         while rollback.next <= Instant::now()
             && let Some(node) = rollback.missing.pop()
@@ -114,72 +115,75 @@ impl Nemesis {
             let damaged = world.damaged.iter().filter(|(at, _)| *at == node).cloned();
             rollback.damaged.extend(damaged);
             let pause = match rollback.missing.is_empty() {
-                true => rollback.goes_on,
-                false => Duration::from_millis(self.apart_ms),
+                true => rollback.restore_delay,
+                false => Duration::from_millis(self.copy_interval_ms),
             };
             rollback.next += pause;
         }
-        let is_due = rollback.missing.is_empty() && rollback.next <= Instant::now();
+        let is_ready = rollback.missing.is_empty() && rollback.next <= Instant::now();
         let is_starting = |node: &NodeId| world.cluster.is_starting(*node);
-        if !is_due || world.cluster.nodes().iter().any(is_starting) {
+        if !is_ready || world.cluster.nodes().iter().any(is_starting) {
             return;
         }
         let Some(rollback) = self.rollback.take() else { return };
-        let Rollback { since_us, held, copies, damaged, .. } = rollback;
-        if !Whole::of(&world.cluster, &copies).covers(&held) {
-            world.figures.forbidden += 1;
+        let Rollback { since_us, durable_state, copies, damaged, .. } = rollback;
+        if !DurableState::from_cluster(&world.cluster, &copies).covers(&durable_state) {
+            world.stats.skipped_faults += 1;
             return;
         }
         for (node, copy) in copies {
             world.cluster.crash(node, 0);
-            world.cluster.put_back(node, &copy);
-            let millis = PUT_BACK_MS + self.chance.of(&[0, 0, 300, 4000]);
-            self.lasts(millis, What::Down(node));
+            world.cluster.restore_disk(node, &copy);
+            let millis = RESTORE_DELAY_MS + self.rng.choose(&[0, 0, 300, 4000]);
+            self.activate(millis, NemesisEffect::Down(node));
         }
         world.damaged = damaged;
-        // each may find out from the others that it has forgotten something, and is sure of nothing until then
-        world.forgetful = world.cluster.nodes().into_iter().map(|node| (node, false)).collect();
-        for op in world.recorder.open_since(since_us) {
-            world.figures.exempt += 1;
-            let why = "all disks were put back to copies from before".into();
-            world.recorder.event(Event::Exempt { op, why });
+        // Each node may learn from its peers that it has lost data, so all count as recovering.
+        world.recovering = world.cluster.nodes().into_iter().map(|node| (node, false)).collect();
+        for op in world.recorder.pending_since(since_us) {
+            world.stats.exempt += 1;
+            let reason = "all disks were restored from earlier copies".into();
+            world.recorder.event(HistoryEvent::Exempt { op, reason });
         }
-        world.excuse_what_is_gone();
-        self.happened(world, Kind::Rollback, "all disks are put back");
+        world.exempt_lost_writes();
+        self.record_fault(world, SimFaultKind::Rollback, "all disks are restored");
     }
 
-    /// Starts a copy of a node beside it. If the others are there to say so, it must not serve.
-    pub(super) async fn start_twin(&mut self, world: &RefCell<World>, node: NodeId) {
+    /// Starts a duplicate of a running node. If the peers are reachable, the duplicate must not
+    /// serve.
+    pub(super) async fn start_twin(&mut self, world: &RefCell<SimWorld>, node: NodeId) {
         let start = {
             let world = &mut world.borrow_mut();
-            if !self.lasting.is_empty() || !world.cluster.is_up(node) || self.rollback.is_some() {
+            if !self.active.is_empty() || !world.cluster.is_up(node) || self.rollback.is_some() {
                 return;
             }
             let serves = |node: &NodeId| {
                 world.cluster.status(*node).is_some_and(|status| {
-                    status.rising.is_empty() && status.peers.iter().all(|peer| peer.up)
+                    status.starting_reason.is_empty() && status.peers.iter().all(|peer| peer.up)
                 })
             };
             if !world.cluster.nodes().iter().all(serves) {
                 return;
             }
-            let said = format!("a copy of {node} is started beside it");
-            self.happened(world, Kind::Twin, &said);
-            world.cluster.twin(node)
+            let description = format!("a duplicate of {node} is started");
+            self.record_fault(world, SimFaultKind::Twin, &description);
+            world.cluster.start_duplicate(node)
         };
         let Some(start) = start else { return };
-        let Ok(started) = start.done().await else { return };
+        let Ok(started) = start.launch().await else { return };
         if started.would_serve().await {
-            world.borrow_mut().breaks(format!("a copy of {node} serves beside it"));
+            world.borrow_mut().report_violation(format!(
+                "a duplicate of {node} serves while the original is running"
+            ));
         }
     }
 }
 
 /// Returns true if every other node knows of a start that this copy has not seen. With
 /// `unverified_start = "serve"` only such a rollback is safe while some nodes are unreachable.
-fn is_noticed_by_all(cluster: &Cluster, node: NodeId, copy: &MemoryStore) -> bool {
+fn is_detectable_by_all(cluster: &SimCluster, node: NodeId, copy: &MemoryStore) -> bool {
     let start_id = |store: &MemoryStore, row: Bytes| {
-        let value = meta::open(&row, &store.synced_row(Space::Meta, &row)?).ok()?;
+        let value = meta::open(&row, &store.synced_row(Keyspace::Meta, &row)?).ok()?;
         Some(value.slice(8..16))
     };
     let own = |store| start_id(store, Bytes::from_static(rows::START));

@@ -1,98 +1,103 @@
-//! Faults that take what was synced: an empty disk, a lost tail, an older copy, a damaged record.
+//! Faults that destroy synced data: a wiped disk, a lost tail, an older copy or a corrupt record.
 //!
-//! They are begun only if the cluster can bear them: some other disk holds everything that goes ([`atlas`]), enough others
-//! remember which incarnations there were, and some other owner of each key is sure of what it says.
+//! They are injected only if the cluster can tolerate them: another disk holds everything that is
+//! lost ([`crate::durable_copies`]), enough peers remember the node's incarnations, and each key
+//! has another owner with verified data.
 
 use atoll_node::{
-    Past,
-    storage::{Space, Store as _, memory::MemoryStore},
+    DiskHistory,
+    storage::{Keyspace, Store as _, memory::MemoryStore},
 };
 use atoll_ring::NodeId;
 use bytes::Bytes;
 
 use super::Nemesis;
 use crate::{
-    cluster::{Lies, read},
+    cluster::{RowContent, decode_row},
     durable_copies,
-    faults::Kind,
-    world::World,
+    faults::SimFaultKind,
+    world::SimWorld,
 };
 
 impl Nemesis {
-    /// Begins such a fault, unless the cluster could not bear it. What happened, for the trace.
+    /// Injects a destructive fault if the cluster can tolerate it. Returns a description for the
+    /// trace.
     pub(super) fn destroy(
         &mut self,
-        world: &mut World,
-        kind: Kind,
+        world: &mut SimWorld,
+        kind: SimFaultKind,
         node: NodeId,
     ) -> Option<String> {
-        if !world.leaves_somebody_sure(node) || self.rollback.is_some() {
-            return None; // what is missing from one copy must be in another
+        if !world.has_other_verified_owner(node) || self.rollback.is_some() {
+            return None; // data missing from one copy must exist in another
         }
-        if kind != Kind::Damage && !world.may_forget(node) {
+        if kind != SimFaultKind::Damage && !world.may_lose_data(node) {
             return None;
         }
-        let would_be = world.cluster.machine(node).store.twin();
-        let said = match kind {
-            Kind::Wipe => {
-                would_be.wipe();
-                format!("the disk of {node} is empty")
+        let after_fault = world.cluster.machine(node).store.clone_state();
+        let description = match kind {
+            SimFaultKind::Wipe => {
+                after_fault.wipe();
+                format!("the disk of {node} is wiped")
             }
-            Kind::LostTail => {
-                let batches = self.chance.of(&[1, 2, 5, 30]);
-                let lost = would_be.lose_tail(batches);
+            SimFaultKind::LostTail => {
+                let batches = self.rng.choose(&[1, 2, 5, 30]);
+                let lost = after_fault.lose_tail(batches);
                 format!("the disk of {node} loses {lost} batches")
             }
-            Kind::OldCopy => {
-                would_be.restore(self.copies.get(&node)?);
-                format!("the disk of {node} is an old copy")
+            SimFaultKind::OldCopy => {
+                after_fault.restore(self.copies.get(&node)?);
+                format!("the disk of {node} is replaced by an old copy")
             }
             _ => {
-                let rows = would_be.synced(Space::Data);
-                let (row, _) = rows.get(self.chance.below(rows.len().max(1) as u64) as usize)?;
-                would_be.damage(Space::Data, row);
-                format!("a record of {node} is damaged, of the key {}", world.cluster.name_of(row))
+                let rows = after_fault.synced(Keyspace::Data);
+                let (row, _) = rows.get(self.rng.below(rows.len().max(1) as u64) as usize)?;
+                after_fault.damage(Keyspace::Data, row);
+                format!("a record on {node} is corrupted (key {})", world.cluster.key_name(row))
             }
         };
-        if !durable_copies::allows(&world.cluster, &[(node, would_be.copy())]) {
-            world.figures.forbidden += 1;
+        if !durable_copies::is_fault_safe(&world.cluster, &[(node, after_fault.copy())]) {
+            world.stats.skipped_faults += 1;
             return None;
         }
-        if kind == Kind::Damage {
-            let rows = would_be.synced(Space::Data);
-            let is = |row: &Bytes, value| {
-                let now = world.cluster.machine(node).store.synced(Space::Data);
+        if kind == SimFaultKind::Damage {
+            let rows = after_fault.synced(Keyspace::Data);
+            let is_changed = |row: &Bytes, value| {
+                let now = world.cluster.machine(node).store.synced(Keyspace::Data);
                 now.iter().any(|(at, before)| at == row && before != value)
             };
-            let (row, _) = rows.iter().find(|(row, value)| is(row, value))?;
-            world.cluster.machine(node).store.damage(Space::Data, row);
+            let (row, _) = rows.iter().find(|(row, value)| is_changed(row, value))?;
+            world.cluster.machine(node).store.damage(Keyspace::Data, row);
             world.damaged.insert((node, row.clone()));
-            world.excuse_what_is_gone(); // what lay there without being synced is damaged with it
-            return Some(said);
+            world.exempt_lost_writes(); // unsynced writes to the row are corrupted too
+            return Some(description);
         }
-        // nothing that was not synced is spared: it would count as synced, and be destroyed a moment later
+        // No unsynced batch may survive: it would count as synced and then be destroyed.
         world.cluster.crash(node, 0);
         let machine = world.cluster.machine_mut(node);
-        machine.store.restore(&would_be);
-        machine.past = Past::Lost(said.clone());
-        world.excuse_what_is_gone();
-        world.forgetful.insert(node, false);
-        self.comes_back(node, 4000);
-        Some(said)
+        machine.store.restore(&after_fault);
+        machine.disk_history = DiskHistory::Lost(description.clone());
+        world.exempt_lost_writes();
+        world.recovering.insert(node, false);
+        self.schedule_restart(node, 4000);
+        Some(description)
     }
 
-    /// Keys of which some record is damaged, and no node has noticed.
-    pub fn keys_with_hidden_damage(world: &World) -> Vec<String> {
-        let is_hidden =
-            |(node, row): &(NodeId, Bytes)| is_unread(&world.cluster.machine(*node).store, row);
+    /// Returns the keys that have a corrupt record which no node has detected.
+    pub fn keys_with_hidden_damage(world: &SimWorld) -> Vec<String> {
+        let is_hidden = |(node, row): &(NodeId, Bytes)| {
+            has_undetected_damage(&world.cluster.machine(*node).store, row)
+        };
         let hidden = world.damaged.iter().filter(|damaged| is_hidden(damaged));
         let rows: Vec<&Bytes> = hidden.map(|(_, row)| row).collect();
         world.all_keys().filter(|key| rows.contains(&&world.cluster.row(key))).cloned().collect()
     }
 }
 
-/// Whether a damaged record still lies where it lay.
-pub(super) fn is_unread(store: &MemoryStore, row: &Bytes) -> bool {
-    let value = store.get(Space::Data, row).expect("memory does not fail");
-    value.is_some_and(|value| matches!(read(Space::Data, row, &value).1, Lies::Damaged))
+/// Returns true if a corrupt record is still in the data keyspace, that is, not yet quarantined.
+pub(super) fn has_undetected_damage(store: &MemoryStore, row: &Bytes) -> bool {
+    let value = store.get(Keyspace::Data, row).expect("in-memory store cannot fail");
+    value.is_some_and(|value| {
+        matches!(decode_row(Keyspace::Data, row, &value).1, RowContent::Damaged)
+    })
 }

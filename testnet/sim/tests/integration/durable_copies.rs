@@ -1,65 +1,73 @@
 //! Tests of `testnet/sim/src/durable_copies.rs`.
 
-use atoll_antientropy::{Actor, Context, Event, State};
+use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent};
 use atoll_node::{
     HintLimits,
-    storage::{Space, Store as _, Write, memory::MemoryStore, record::Record, rows},
+    storage::{Keyspace, RowWrite, Store as _, memory::MemoryStore, record::StoredRecord, rows},
 };
 use atoll_ring::NodeId;
 use atoll_sim::{
-    cluster::Cluster,
-    durable_copies::{Whole, allows},
+    cluster::SimCluster,
+    durable_copies::{DurableState, is_fault_safe},
 };
 use atoll_transport::rng::SeededRng;
 use bytes::Bytes;
 
-/// The last disk that holds an event may not lose it, be it a hint; one of two may. An event that another one has
-/// replaced need not be kept beside it.
+/// The only disk with a write, even as a hint, must not be wiped, but either of two may be. A
+/// superseded write need not be retained.
 #[test]
-fn the_last_holder_is_spared() {
-    let cluster = Cluster::new(3, HintLimits::default(), &mut SeededRng::of_seed(1));
+fn wiping_the_last_copy_of_a_write_is_not_allowed() {
+    let cluster = SimCluster::new(3, HintLimits::default(), &mut SeededRng::from_seed(1));
     let row = cluster.row("a");
     let actor = Actor { node: 1, incarnation: 0 };
-    let first = State::put(&Context::new(), Event::alone(actor, 1), "1".into());
-    let second = State::put(first.context(), Event::alone(actor, 2), "2".into());
-    let keep = |node: u32, space: Space, row: &Bytes, state: &State| {
-        let value = Record::encode(row, None, &state.encode());
-        let write = Write { space, row: row.clone(), value: Some(value) };
+    let first = CrdtState::put(&CausalContext::new(), DotEvent::single(actor, 1), "1".into());
+    let second = CrdtState::put(first.context(), DotEvent::single(actor, 2), "2".into());
+    let store_state = |node: u32, space: Keyspace, row: &Bytes, state: &CrdtState| {
+        let value = StoredRecord::encode(row, None, &state.encode());
+        let write = RowWrite { space, row: row.clone(), value: Some(value) };
         let store = &cluster.machine(NodeId(node)).store;
-        store.apply(&[write]).and_then(|()| store.sync()).expect("memory");
+        store.apply(&[write]).and_then(|()| store.sync()).expect("in-memory store cannot fail");
     };
-    let may_be_wiped = |node| allows(&cluster, &[(NodeId(node), MemoryStore::new())]);
+    let may_be_wiped = |node| is_fault_safe(&cluster, &[(NodeId(node), MemoryStore::new())]);
     assert!(may_be_wiped(1));
-    keep(1, Space::Data, &row, &first);
+    store_state(1, Keyspace::Data, &row, &first);
     assert!(!may_be_wiped(1) && may_be_wiped(2));
-    keep(2, Space::Hints, &rows::hint(NodeId(3), &row), &first);
+    store_state(2, Keyspace::Hints, &rows::hint(NodeId(3), &row), &first);
     assert!(may_be_wiped(1) && may_be_wiped(2));
-    assert!(!allows(&cluster, &[(NodeId(1), MemoryStore::new()), (NodeId(2), MemoryStore::new())]));
-    keep(3, Space::Data, &row, &second);
+    assert!(!is_fault_safe(
+        &cluster,
+        &[(NodeId(1), MemoryStore::new()), (NodeId(2), MemoryStore::new())]
+    ));
+    store_state(3, Keyspace::Data, &row, &second);
     assert!(may_be_wiped(1) && may_be_wiped(2) && !may_be_wiped(3));
 }
 
-/// Seed 20500: disks were copied one after the other, and between two copies a hint went from one to the other.
+/// Regression test for seed 20500: a hint moved from one disk to another between their two copies.
 #[test]
-fn a_hint_handed_over_between_two_copies_is_in_neither() {
-    let cluster = Cluster::new(3, HintLimits::default(), &mut SeededRng::of_seed(1));
+fn hint_delivered_between_two_disk_copies_is_in_neither() {
+    let cluster = SimCluster::new(3, HintLimits::default(), &mut SeededRng::from_seed(1));
     let row = cluster.row("a");
-    let state =
-        State::put(&Context::new(), Event::alone(Actor { node: 1, incarnation: 0 }, 1), "1".into());
+    let state = CrdtState::put(
+        &CausalContext::new(),
+        DotEvent::single(Actor { node: 1, incarnation: 0 }, 1),
+        "1".into(),
+    );
     let (hint, owner) = (rows::hint(NodeId(3), &row), NodeId(3));
-    let write = |node: NodeId, space: Space, row: &Bytes, state: Option<&State>| {
+    let write = |node: NodeId, space: Keyspace, row: &Bytes, state: Option<&CrdtState>| {
         let store = &cluster.machine(node).store;
-        let value = state.map(|state| Record::encode(row, None, &state.encode()));
-        let write = Write { space, row: row.clone(), value };
-        store.apply(&[write]).and_then(|()| store.sync()).expect("memory");
+        let value = state.map(|state| StoredRecord::encode(row, None, &state.encode()));
+        let write = RowWrite { space, row: row.clone(), value };
+        store.apply(&[write]).and_then(|()| store.sync()).expect("in-memory store cannot fail");
     };
     let copy = |node| (node, cluster.machine(node).store.copy());
-    write(NodeId(1), Space::Hints, &hint, Some(&state));
-    let held = Whole::of(&cluster, &[]);
+    write(NodeId(1), Keyspace::Hints, &hint, Some(&state));
+    let durable_state = DurableState::from_cluster(&cluster, &[]);
     let before = [copy(owner), copy(NodeId(1))];
-    write(owner, Space::Data, &row, Some(&state));
-    write(NodeId(1), Space::Hints, &hint, None);
-    assert!(Whole::of(&cluster, &before).covers(&held));
+    write(owner, Keyspace::Data, &row, Some(&state));
+    write(NodeId(1), Keyspace::Hints, &hint, None);
+    assert!(DurableState::from_cluster(&cluster, &before).covers(&durable_state));
     let [early, _] = before;
-    assert!(!Whole::of(&cluster, &[early, copy(NodeId(1))]).covers(&held));
+    assert!(
+        !DurableState::from_cluster(&cluster, &[early, copy(NodeId(1))]).covers(&durable_state)
+    );
 }

@@ -3,18 +3,18 @@
 use atoll_node::mutation::Mutation;
 use atoll_sim::kv679::run_all;
 
-/// No sequence loses a value, brings one back, or gives an event twice.
+/// No sequence loses a value, resurrects one, or issues a dot twice.
 #[test]
-fn nothing_is_lost() {
+fn model_loses_no_writes() {
     let found = run_all(3000, None);
-    assert!(found.broken.is_empty(), "{:?}", found.broken.first());
+    assert!(found.violations.is_empty(), "{:?}", found.violations.first());
     assert!(found.steps > 20 * found.sequences);
 }
 
-/// Each rule that only a change of roles puts to the test is needed.
+/// The model detects mutations of the rules that apply only when roles change.
 #[test]
-fn bugs_of_moving_partitions_are_caught() {
-    for mutation in [Mutation::TrustOtherRole, Mutation::ForgetLease] {
-        assert!(!run_all(3000, Some(mutation)).broken.is_empty(), "{mutation:?}");
+fn role_change_mutations_are_detected() {
+    for mutation in [Mutation::TrustOtherRole, Mutation::ForgetReservation] {
+        assert!(!run_all(3000, Some(mutation)).violations.is_empty(), "{mutation:?}");
     }
 }

@@ -7,9 +7,9 @@ mod bucket;
 #[path = "../../../../node/tests/cluster/cluster.rs"]
 #[expect(dead_code, reason = "shared with the tests of the node, which use more of it")]
 mod cluster;
-mod collection;
 mod damage;
 mod durable_copies;
+mod gc;
 mod kv679;
 mod moving;
 mod same_seed;

@@ -1,13 +1,14 @@
-//! What keeps writes while a partition moves: each bug of it, switched on, loses an acknowledged write for reads that had
-//! to see it.
+//! Tests the rules that preserve writes during a partition move. Each mutation hides an
+//! acknowledged write from a read that must return it.
 //!
-//! A partition moves from its leaving owner to a joining one. In the stories of the fence the leaving owner acknowledges a
-//! write after the joining one has copied everything, so the new owners never have it; then the move is over, and a read
-//! that overlaps the write's quorum asks the new owners. With the node as it is the write is not acknowledged, or the read
-//! sees it. The last story is about what a coordinator claims to know when the partition has come back to it.
+//! A partition moves from a leaving owner to a joining one. In the fencing scenarios, the leaving
+//! owner acknowledges a write after the joining owner has copied everything, so the new owners
+//! never receive it. After the move, a read whose quorum overlaps the write's queries the new
+//! owners. A correct node either rejects the write or returns it. The last scenario covers the
+//! context that a coordinator claims after the partition has moved back to it.
 //!
-//! `atoll-sim --mutations` finds the bugs of the fence by what else they break, mostly by records that lie where they do not
-//! belong.
+//! `atoll-sim --mutations` detects the fencing mutations through other symptoms, mostly orphaned
+//! rows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,23 +17,26 @@ use std::{
 
 use atoll_node::{
     mutation::{self, Mutation},
-    testing::faulty_store::Step,
+    testing::faulty_store::MoveStep,
 };
-use atoll_ring::{Command, Entry, Epoch, NodeId, Partition, View, Wish};
+use atoll_ring::{
+    Epoch, MembershipCommand, MembershipEntry, NodeId, Partition, TopologyChange, View,
+};
 use atoll_wire::{MovesQuery, Reply, Request};
 
 use crate::cluster;
 
-use cluster::{Cluster, With, blind, r, sloppy_w, values, w};
+use cluster::{RequestOptions, TestCluster, blind, r, sloppy_w, values, w};
 
 const KEY: &str = "k";
 
-/// How long a sync of a slow disk takes.
+/// The fsync latency of a slow disk.
 const SLOW: Duration = Duration::from_millis(300);
 
-/// Four nodes, a key whose partition moves from the leaving owner to the joining one, and the views of that.
-struct Moving {
-    cluster: Cluster,
+/// A cluster in which the partition of [`KEY`] moves from `leaving` to `joining`, and the views of
+/// that move.
+struct PartitionMoveFixture {
+    cluster: TestCluster,
     first: NodeId,
     second: NodeId,
     leaving: NodeId,
@@ -42,252 +46,263 @@ struct Moving {
     new: View,
 }
 
-/// The views in which a partition is on its way to these owners, and there.
-fn moved(from: &View, partition: Partition, target: [NodeId; 3]) -> (View, View) {
+/// Returns the joint view and the final view of a move of `partition` to `target`.
+fn move_views(from: &View, partition: Partition, target: [NodeId; 3]) -> (View, View) {
     let next = |view: &View, command| {
-        let entry = Entry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
-        view.apply(&entry).expect("it fits")
+        let entry = MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
+        view.apply(&entry).expect("valid command")
     };
     let moves = BTreeMap::from([(partition, target.to_vec())]);
-    let change = Command::Change { base: from.epoch(), wish: Wish::Rebalance, moves };
-    let joint = next(&next(from, change), Command::Begin { partitions: vec![partition] });
-    let finish = Command::Finish { partitions: vec![(partition, joint.epoch())] };
+    let change =
+        MembershipCommand::Change { base: from.epoch(), change: TopologyChange::Rebalance, moves };
+    let joint = next(&next(from, change), MembershipCommand::Begin { partitions: vec![partition] });
+    let finish = MembershipCommand::Finish { partitions: vec![(partition, joint.epoch())] };
     (joint.clone(), next(&joint, finish))
 }
 
-impl Moving {
-    async fn start() -> Moving {
-        Moving::of(Cluster::start(4).await)
+impl PartitionMoveFixture {
+    async fn start() -> PartitionMoveFixture {
+        PartitionMoveFixture::from_cluster(TestCluster::start(4).await)
     }
 
-    fn of(cluster: Cluster) -> Moving {
+    fn from_cluster(cluster: TestCluster) -> PartitionMoveFixture {
         let (owners, joining) = (cluster.owners(KEY), cluster.not_owner(KEY));
         let (first, second, leaving) = (owners[0], owners[1], owners[2]);
         let row = cluster.row(KEY);
         let partition = Partition(u16::from_be_bytes([row[0], row[1]]));
-        let (joint, new) = moved(&cluster.view, partition, [first, second, joining]);
-        Moving { cluster, first, second, leaving, joining, partition, joint, new }
+        let (joint, new) = move_views(&cluster.view, partition, [first, second, joining]);
+        PartitionMoveFixture { cluster, first, second, leaving, joining, partition, joint, new }
     }
 
-    async fn tell(&self, nodes: &[NodeId], view: &View) {
+    async fn install_view(&self, nodes: &[NodeId], view: &View) {
         for node in nodes {
-            self.cluster.node(*node).adopt(view.clone(), &[], Vec::new()).await.expect("memory");
+            self.cluster
+                .node(*node)
+                .adopt(view.clone(), &[], Vec::new())
+                .await
+                .expect("the view is stored");
         }
     }
 
-    /// Whether the joining owner says that it has copied everything.
+    /// Returns true if the joining owner reports that it has copied everything.
     async fn is_copied(&self) -> bool {
-        let asked =
+        let reply =
             self.cluster.client().call(self.joining, Request::Moves(MovesQuery {}), 1000).await;
-        let Ok(Reply::Moves(report)) = asked else { panic!("{asked:?}") };
-        let moves = report.read().expect("a report");
-        moves.iter().any(|one| one.partition == self.partition.0 && one.joins && one.done)
+        let Ok(Reply::Moves(report)) = reply else { panic!("{reply:?}") };
+        let moves = report.decode_moves().expect("a report");
+        moves.iter().any(|one| one.partition == self.partition.0 && one.is_joining && one.done)
     }
 
-    /// The move is over, for all but those who are cut off; whether a read through the joining owner finds the write.
-    async fn is_found(&self, cut_off: &[NodeId], with: &With) -> bool {
+    /// Finishes the move on all nodes except `cut_off`, and returns true if a read through the
+    /// joining owner finds the write.
+    async fn is_found(&self, cut_off: &[NodeId], with: &RequestOptions) -> bool {
         cut_off.iter().for_each(|node| self.cluster.isolate(*node));
-        let told = [self.first, self.second, self.joining];
-        let told = told.into_iter().filter(|node| !cut_off.contains(node));
-        self.tell(&told.collect::<Vec<_>>(), &self.new).await;
+        let recipients = [self.first, self.second, self.joining];
+        let recipients = recipients.into_iter().filter(|node| !cut_off.contains(node));
+        self.install_view(&recipients.collect::<Vec<_>>(), &self.new).await;
         let found = self.cluster.get(self.joining, KEY, with).await.expect("enough new owners");
         values(&found) == ["v"]
     }
 }
 
-/// What came of a story.
+/// The outcome of a scenario.
 #[derive(Debug, PartialEq, Eq)]
-enum Ending {
+enum WriteVisibility {
     /// The write was not acknowledged.
     Refused,
-    Seen,
-    /// It was acknowledged, and a read that had to see it did not.
+    Visible,
+    /// The write was acknowledged, but a read with an overlapping quorum missed it.
     Lost,
 }
 
-/// A coordinator that hears of no new view writes with two of the old owners, of which one is leaving: that one has the
-/// joint view, and has been copied from. If it shall `forget`, it loses power before the view is on its disk.
-async fn a_coordinator_that_is_behind(forget: bool) -> Ending {
-    let mut moving = Moving::start().await;
-    let Moving { first, second, leaving, joining, .. } = moving;
-    if forget {
-        moving.cluster.crash(leaving);
-        moving.cluster.boot_slow(leaving, SLOW).await;
-        moving.cluster.settle().await;
+/// A coordinator with a stale view writes to two old owners. One of them is leaving, has the joint
+/// view and has already been copied from. If `loses_view`, that owner loses power before the view
+/// is synced.
+async fn write_through_stale_coordinator(loses_view: bool) -> WriteVisibility {
+    let mut fixture = PartitionMoveFixture::start().await;
+    let PartitionMoveFixture { first, second, leaving, joining, .. } = fixture;
+    if loses_view {
+        fixture.cluster.crash(leaving);
+        fixture.cluster.boot_slow(leaving, SLOW).await;
+        fixture.cluster.settle().await;
     }
-    moving.cluster.network.keep_behind(BTreeSet::from([first, second, leaving]));
-    moving.tell(&[joining], &moving.joint).await;
-    let (node, joint) = (moving.cluster.node(leaving).clone(), moving.joint.clone());
+    fixture.cluster.network.block_view_queries(BTreeSet::from([first, second, leaving]));
+    fixture.install_view(&[joining], &fixture.joint).await;
+    let (node, joint) = (fixture.cluster.node(leaving).clone(), fixture.joint.clone());
     let adopted = tokio::spawn(async move { node.adopt(joint, &[], Vec::new()).await });
-    if forget {
+    if loses_view {
         tokio::time::sleep(SLOW / 2).await;
-        let copied = moving.is_copied().await;
-        moving.cluster.crash(leaving);
+        let copied = fixture.is_copied().await;
+        fixture.cluster.crash(leaving);
         adopted.abort();
-        moving.cluster.boot(leaving).await;
+        fixture.cluster.boot(leaving).await;
         if !copied {
-            return Ending::Refused; // the move cannot end before the leaving owner has its view for certain
+            // the move cannot finish until the leaving owner has synced the view
+            return WriteVisibility::Refused;
         }
     } else {
-        adopted.await.expect("it ends").expect("memory");
-        moving.cluster.settle().await;
-        assert!(moving.is_copied().await);
+        adopted.await.expect("the task completes").expect("the view is stored");
+        fixture.cluster.settle().await;
+        assert!(fixture.is_copied().await);
     }
     for (a, b) in [(first, second), (first, joining)] {
-        moving.cluster.network.cut(a, b);
-        moving.cluster.network.cut(b, a);
+        fixture.cluster.network.cut(a, b);
+        fixture.cluster.network.cut(b, a);
     }
-    match moving.cluster.put(first, KEY, "v", &blind(), &w(2)).await {
-        Err(_) => Ending::Refused,
-        Ok(_) if moving.is_found(&[first, leaving], &r(2)).await => Ending::Seen,
-        Ok(_) => Ending::Lost,
+    match fixture.cluster.put(first, KEY, "v", &blind(), &w(2)).await {
+        Err(_) => WriteVisibility::Refused,
+        Ok(_) if fixture.is_found(&[first, leaving], &r(2)).await => WriteVisibility::Visible,
+        Ok(_) => WriteVisibility::Lost,
     }
 }
 
-/// The leaving owner coordinates. It has admitted the write with its old view and waits for counters, which its slow disk
-/// has to give it; meanwhile it takes the joint view, is copied from, and is cut off. Then comes its own step.
-async fn a_coordinator_that_leaves() -> Ending {
-    let mut moving = Moving::start().await;
-    let Moving { first, second, leaving, joining, .. } = moving;
-    moving.cluster.crash(leaving);
-    moving.cluster.boot_slow(leaving, SLOW).await;
-    moving.cluster.settle().await;
-    moving.tell(&[first, second, joining], &moving.joint).await;
-    moving.cluster.network.keep_behind(BTreeSet::from([leaving]));
-    let (node, joint) = (moving.cluster.node(leaving).clone(), moving.joint.clone());
+/// The leaving owner coordinates. It admits the write under its old view and waits for a counter
+/// reservation on its slow disk. Meanwhile it adopts the joint view, is copied from and is
+/// isolated. Then it performs its local write.
+async fn write_through_leaving_owner() -> WriteVisibility {
+    let mut fixture = PartitionMoveFixture::start().await;
+    let PartitionMoveFixture { first, second, leaving, joining, .. } = fixture;
+    fixture.cluster.crash(leaving);
+    fixture.cluster.boot_slow(leaving, SLOW).await;
+    fixture.cluster.settle().await;
+    fixture.install_view(&[first, second, joining], &fixture.joint).await;
+    fixture.cluster.network.block_view_queries(BTreeSet::from([leaving]));
+    let (node, joint) = (fixture.cluster.node(leaving).clone(), fixture.joint.clone());
     let adopted = tokio::spawn(async move { node.adopt(joint, &[], Vec::new()).await });
-    tokio::time::sleep(Duration::from_millis(10)).await; // the disk writes the view; the counters come after it
-    let client = moving.cluster.client();
-    let with = With { timeout_ms: 4000, ..w(1) };
+    // the disk syncs the view first, then the reservation
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    let client = fixture.cluster.client();
+    let with = RequestOptions { timeout_ms: 4000, ..w(1) };
     let put = tokio::spawn(async move { client.put(leaving, KEY, "v", &blind(), &with).await });
-    adopted.await.expect("it ends").expect("memory");
+    adopted.await.expect("the task completes").expect("the view is stored");
     tokio::time::sleep(SLOW / 2).await;
-    assert!(moving.is_copied().await, "while the counters are on their way to the disk");
-    moving.cluster.isolate(leaving); // nobody else hears of the write, be it by a hint
-    match put.await.expect("it ends") {
-        Err(_) => Ending::Refused,
-        Ok(_) if moving.is_found(&[leaving], &r(3)).await => Ending::Seen,
-        Ok(_) => Ending::Lost,
+    assert!(fixture.is_copied().await, "the copy finishes before the reservation is synced");
+    fixture.cluster.isolate(leaving); // no other node receives the write, not even as a hint
+    match put.await.expect("the task completes") {
+        Err(_) => WriteVisibility::Refused,
+        Ok(_) if fixture.is_found(&[leaving], &r(3)).await => WriteVisibility::Visible,
+        Ok(_) => WriteVisibility::Lost,
     }
 }
 
-/// The leaving owner is copied from, loses its disk, and starts alone: it has the first view, takes itself for an owner, and
-/// is asked to keep a write as one.
-async fn an_owner_that_has_forgotten_that_it_leaves() -> Ending {
-    let mut moving = Moving::start().await;
-    let Moving { first, second, leaving, joining, .. } = moving;
-    moving.tell(&[first, second, leaving, joining], &moving.joint).await;
-    moving.cluster.settle().await;
-    assert!(moving.is_copied().await);
-    moving.cluster.wipe(leaving);
-    moving.cluster.isolate(leaving);
-    moving.cluster.boot(leaving).await;
-    match moving.cluster.put(leaving, KEY, "v", &blind(), &w(1)).await {
-        Err(_) => Ending::Refused,
-        Ok(_) if moving.is_found(&[leaving], &r(3)).await => Ending::Seen,
-        Ok(_) => Ending::Lost,
+/// The leaving owner is copied from, loses its disk and restarts in isolation. With the initial
+/// view it considers itself an owner, and it receives a write.
+async fn write_through_wiped_leaving_owner() -> WriteVisibility {
+    let mut fixture = PartitionMoveFixture::start().await;
+    let PartitionMoveFixture { first, second, leaving, joining, .. } = fixture;
+    fixture.install_view(&[first, second, leaving, joining], &fixture.joint).await;
+    fixture.cluster.settle().await;
+    assert!(fixture.is_copied().await);
+    fixture.cluster.wipe(leaving);
+    fixture.cluster.isolate(leaving);
+    fixture.cluster.boot(leaving).await;
+    match fixture.cluster.put(leaving, KEY, "v", &blind(), &w(1)).await {
+        Err(_) => WriteVisibility::Refused,
+        Ok(_) if fixture.is_found(&[leaving], &r(3)).await => WriteVisibility::Visible,
+        Ok(_) => WriteVisibility::Lost,
     }
 }
 
-/// A node that became an owner after the first view loses its disk, begins with the first view, hears of the present one, and
-/// is cut off before it was compared with anybody.
-async fn an_owner_that_has_forgotten_that_it_joined() -> Ending {
-    let mut moving = Moving::start().await;
-    let Moving { first, second, leaving, joining, .. } = moving;
+/// A node that became an owner after the initial view loses its disk, restarts with the initial
+/// view and receives the current one. It is isolated before any anti-entropy exchange.
+async fn read_through_wiped_new_owner() -> WriteVisibility {
+    let mut fixture = PartitionMoveFixture::start().await;
+    let PartitionMoveFixture { first, second, leaving, joining, .. } = fixture;
     let all = [first, second, leaving, joining];
-    moving.tell(&all, &moving.joint).await;
-    moving.cluster.settle().await;
-    assert!(moving.is_copied().await);
-    moving.tell(&all, &moving.new).await;
-    moving.cluster.put(first, KEY, "v", &blind(), &w(3)).await.expect("all are up");
-    moving.cluster.wipe(joining);
-    moving.cluster.isolate(joining);
-    moving.cluster.boot(joining).await;
-    moving.tell(&[joining], &moving.new).await;
-    match moving.cluster.get(joining, KEY, &r(1)).await {
-        Err(_) => Ending::Refused,
-        Ok(found) if values(&found) == ["v"] => Ending::Seen,
-        Ok(_) => Ending::Lost,
+    fixture.install_view(&all, &fixture.joint).await;
+    fixture.cluster.settle().await;
+    assert!(fixture.is_copied().await);
+    fixture.install_view(&all, &fixture.new).await;
+    fixture.cluster.put(first, KEY, "v", &blind(), &w(3)).await.expect("all are up");
+    fixture.cluster.wipe(joining);
+    fixture.cluster.isolate(joining);
+    fixture.cluster.boot(joining).await;
+    fixture.install_view(&[joining], &fixture.new).await;
+    match fixture.cluster.get(joining, KEY, &r(1)).await {
+        Err(_) => WriteVisibility::Refused,
+        Ok(found) if values(&found) == ["v"] => WriteVisibility::Visible,
+        Ok(_) => WriteVisibility::Lost,
     }
 }
 
-/// A node that refuses nothing that is stale.
+/// The mutation accepts requests planned under a stale view.
 #[tokio::test(start_paused = true)]
-async fn without_the_fence_a_write_is_lost() {
-    assert_eq!(a_coordinator_that_is_behind(false).await, Ending::Refused);
+async fn write_is_lost_without_epoch_fencing() {
+    assert_eq!(write_through_stale_coordinator(false).await, WriteVisibility::Refused);
     mutation::set(Some(Mutation::SkipFence));
-    assert_eq!(a_coordinator_that_is_behind(false).await, Ending::Lost);
+    assert_eq!(write_through_stale_coordinator(false).await, WriteVisibility::Lost);
     mutation::set(None);
 }
 
-/// One that speaks of a view, and is copied from, before the view is on its disk.
+/// The mutation announces a view, and serves copies, before the view is synced.
 #[tokio::test(start_paused = true)]
-async fn with_a_view_that_may_be_forgotten_a_write_is_lost() {
-    assert_eq!(a_coordinator_that_is_behind(true).await, Ending::Refused);
-    mutation::set(Some(Mutation::SpeakOfViewEarly));
-    assert_eq!(a_coordinator_that_is_behind(true).await, Ending::Lost);
+async fn write_is_lost_if_a_view_is_announced_before_it_is_synced() {
+    assert_eq!(write_through_stale_coordinator(true).await, WriteVisibility::Refused);
+    mutation::set(Some(Mutation::PublishViewEarly));
+    assert_eq!(write_through_stale_coordinator(true).await, WriteVisibility::Lost);
     mutation::set(None);
 }
 
-/// One that refuses others what is stale, and not itself.
+/// The mutation fences stale requests from other nodes but not the node's own local write.
 #[tokio::test(start_paused = true)]
-async fn without_the_fence_of_the_own_step_a_write_is_lost() {
-    assert_eq!(a_coordinator_that_leaves().await, Ending::Refused);
+async fn write_is_lost_if_the_local_write_is_not_fenced() {
+    assert_eq!(write_through_leaving_owner().await, WriteVisibility::Refused);
     mutation::set(Some(Mutation::FenceOthersOnly));
-    assert_eq!(a_coordinator_that_leaves().await, Ending::Lost);
+    assert_eq!(write_through_leaving_owner().await, WriteVisibility::Lost);
     mutation::set(None);
 }
 
-/// One that has lost its disk, and with it the view by which it is no owner any more.
+/// The mutation trusts the initial view after a disk loss, although the node is no longer an owner.
 #[tokio::test(start_paused = true)]
-async fn with_a_view_that_was_lost_a_write_is_lost() {
-    assert_eq!(an_owner_that_has_forgotten_that_it_leaves().await, Ending::Refused);
+async fn write_is_lost_if_a_wiped_node_trusts_its_initial_view() {
+    assert_eq!(write_through_wiped_leaving_owner().await, WriteVisibility::Refused);
     mutation::set(Some(Mutation::TrustView));
-    assert_eq!(an_owner_that_has_forgotten_that_it_leaves().await, Ending::Lost);
+    assert_eq!(write_through_wiped_leaving_owner().await, WriteVisibility::Lost);
     mutation::set(None);
 }
 
-/// One that has lost its disk, and answers for what it is told to own as if it had copied it.
+/// The mutation makes a wiped node serve a partition as if it had copied it.
 #[tokio::test(start_paused = true)]
-async fn with_a_copy_that_was_lost_a_write_is_not_seen() {
-    assert_eq!(an_owner_that_has_forgotten_that_it_joined().await, Ending::Refused);
+async fn read_misses_write_if_a_wiped_owner_serves_without_copying() {
+    assert_eq!(read_through_wiped_new_owner().await, WriteVisibility::Refused);
     mutation::set(Some(Mutation::TrustView));
-    assert_eq!(an_owner_that_has_forgotten_that_it_joined().await, Ending::Lost);
+    assert_eq!(read_through_wiped_new_owner().await, WriteVisibility::Lost);
     mutation::set(None);
 }
 
-/// An owner writes, its partition moves away, it writes again as a fallback for owners that are all down, and the partition
-/// comes back to it while its old record still lies there. Then it writes a third time. Nobody has seen anybody's write, so
-/// the values are siblings.
-async fn siblings_of_one_that_comes_back() -> Vec<String> {
-    let mut moving = Moving::of(Cluster::start(5).await);
-    let Moving { first, second, leaving, joining, partition, .. } = moving;
-    let all: Vec<NodeId> = moving.cluster.up();
+/// An owner writes, the partition moves away, and the node writes again as a fallback while all
+/// owners are down. The partition then moves back while the old record is still stored, and the
+/// node writes a third time. All writes are blind, so all values must be siblings.
+async fn siblings_after_partition_moves_back() -> Vec<String> {
+    let mut fixture = PartitionMoveFixture::from_cluster(TestCluster::start(5).await);
+    let PartitionMoveFixture { first, second, leaving, joining, partition, .. } = fixture;
+    let all: Vec<NodeId> = fixture.cluster.up();
     let others: Vec<NodeId> = all.iter().copied().filter(|node| *node != leaving).collect();
-    moving.cluster.put(leaving, KEY, "1", &blind(), &w(3)).await.expect("all are up");
-    moving.cluster.faults(leaving).hold([Step::Clean]);
-    moving.tell(&all, &moving.joint).await;
-    moving.cluster.settle().await;
-    moving.tell(&all, &moving.new).await;
-    moving.cluster.settle().await;
-    moving.cluster.crash_all(&others);
-    moving.cluster.settle().await;
-    moving.cluster.put(leaving, KEY, "2", &blind(), &sloppy_w(1)).await.expect("a hint");
-    moving.cluster.boot_all(&others).await;
-    moving.cluster.settle().await;
-    let (joint, new) = moved(&moving.new, partition, [first, second, leaving]);
-    moving.tell(&all, &joint).await;
-    moving.cluster.settle().await;
-    moving.tell(&all, &new).await;
-    moving.cluster.put(leaving, KEY, "3", &blind(), &w(3)).await.expect("all are up");
-    values(&moving.cluster.get(joining, KEY, &r(3)).await.expect("all are up"))
+    fixture.cluster.put(leaving, KEY, "1", &blind(), &w(3)).await.expect("all are up");
+    fixture.cluster.faults(leaving).hold([MoveStep::Clean]);
+    fixture.install_view(&all, &fixture.joint).await;
+    fixture.cluster.settle().await;
+    fixture.install_view(&all, &fixture.new).await;
+    fixture.cluster.settle().await;
+    fixture.cluster.crash_all(&others);
+    fixture.cluster.settle().await;
+    fixture.cluster.put(leaving, KEY, "2", &blind(), &sloppy_w(1)).await.expect("a hint");
+    fixture.cluster.boot_all(&others).await;
+    fixture.cluster.settle().await;
+    let (joint, new) = move_views(&fixture.new, partition, [first, second, leaving]);
+    fixture.install_view(&all, &joint).await;
+    fixture.cluster.settle().await;
+    fixture.install_view(&all, &new).await;
+    fixture.cluster.put(leaving, KEY, "3", &blind(), &w(3)).await.expect("all are up");
+    values(&fixture.cluster.get(joining, KEY, &r(3)).await.expect("all are up"))
 }
 
-/// One that takes a note from another role for the newest: its third write claims to know the second, and does not.
+/// The mutation trusts a dot note from another role, so the third write wrongly supersedes the
+/// second.
 #[tokio::test(start_paused = true)]
-async fn with_a_note_from_another_role_a_write_is_lost() {
-    assert_eq!(siblings_of_one_that_comes_back().await, ["1", "2", "3"]);
+async fn write_is_lost_if_a_dot_note_from_another_role_is_trusted() {
+    assert_eq!(siblings_after_partition_moves_back().await, ["1", "2", "3"]);
     mutation::set(Some(Mutation::TrustOtherRole));
-    assert_eq!(siblings_of_one_that_comes_back().await, ["1", "3"]);
+    assert_eq!(siblings_after_partition_moves_back().await, ["1", "3"]);
     mutation::set(None);
 }

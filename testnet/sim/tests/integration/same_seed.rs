@@ -1,20 +1,25 @@
-//! One seed decides everything: the same run twice, in two processes, to the last message.
+//! Tests that a seed determines the entire run, even across processes.
 
 use std::process::Command;
 
 use atoll_sim::{
-    faults::Kind,
-    figures::Figures,
-    many::{Wish, run_many, seeds_of_commit},
-    run::Settings,
+    faults::SimFaultKind,
+    many::{RunControl, run_many, seeds_from_commit},
+    run::SimSettings,
+    stats::SimStats,
 };
 
-fn settings() -> Settings {
-    Settings { kinds: Kind::ALL.to_vec(), all_kinds: true, mutation: None, aloud: false }
+fn settings() -> SimSettings {
+    SimSettings {
+        kinds: SimFaultKind::ALL.to_vec(),
+        all_kinds: true,
+        mutation: None,
+        verbose: false,
+    }
 }
 
-/// The hash of the trace, as the program prints it.
-fn hash_in_a_process_of_its_own(seed: u64, faults: &str) -> String {
+/// Runs a seed in a child process and returns the hash of its trace.
+fn trace_hash_from_subprocess(seed: u64, faults: &str) -> String {
     let file = std::env::temp_dir().join(format!("atoll-sim-{}-{seed}.trace", std::process::id()));
     let run = Command::new(env!("CARGO_BIN_EXE_atoll-sim"))
         .args(["--seeds", &seed.to_string(), "--faults", faults, "--trace"])
@@ -23,68 +28,67 @@ fn hash_in_a_process_of_its_own(seed: u64, faults: &str) -> String {
         .expect("the program");
     assert!(run.status.success(), "seed {seed}: {}", String::from_utf8_lossy(&run.stdout));
     let trace = std::fs::read_to_string(&file).expect("a trace");
-    std::fs::remove_file(&file).expect("ours");
-    std::fs::remove_file(file.with_extension("history")).expect("ours");
-    trace.lines().last().expect("the hash stands last").to_owned()
+    std::fs::remove_file(&file).expect("remove the trace");
+    std::fs::remove_file(file.with_extension("history")).expect("remove the history");
+    trace.lines().last().expect("the last line is the hash").to_owned()
 }
 
-/// Two processes have different addresses, different seeds of hash maps and different clocks. The trace, which counts every
-/// message, is the same.
+/// Two processes differ in memory addresses, hash map seeds and clocks. The trace, which counts
+/// every message, must still be identical.
 #[test]
-fn the_same_seed_is_the_same_run_in_two_processes() {
+fn same_seed_gives_the_same_trace_in_two_processes() {
     for (seed, faults) in [(2, "all"), (5, "all"), (9, "all"), (2, "ring"), (5, "ring")] {
-        let hash = || hash_in_a_process_of_its_own(seed, faults);
+        let hash = || trace_hash_from_subprocess(seed, faults);
         assert_eq!(hash(), hash(), "seed {seed}, {faults}");
     }
 }
 
-/// Ten runs break nothing, and are not tame: most kinds of faults happen, fallbacks help and coordinate, and reads are held
-/// to what they promise.
+/// Ten runs pass and have real coverage: most fault kinds occur, fallbacks store and coordinate
+/// writes, and reads with overlapping quorums are checked.
 #[test]
-fn a_few_seeds_break_nothing_and_are_not_tame() {
+fn ten_seeds_pass_and_cover_most_faults() {
     let seeds: Vec<u64> = (1..=10).collect();
-    let mut all = Figures::default();
+    let mut all = SimStats::default();
     run_many(&seeds, &settings(), 2, |verdict| {
-        assert!(verdict.broken.is_empty(), "seed {}: {:?}", verdict.seed, verdict.broken);
-        all.add(&verdict.figures);
-        Wish::More
+        assert!(verdict.violations.is_empty(), "seed {}: {:?}", verdict.seed, verdict.violations);
+        all.add(&verdict.stats);
+        RunControl::Continue
     });
     assert!(all.acknowledged > 100 * all.seeds, "{all}");
     assert!(all.by_fallbacks > 10 * all.seeds, "{all}");
     assert!(all.coordinated_by_fallbacks > 0, "{all}");
-    assert!(all.promised_reads > 20 * all.seeds, "{all}");
-    assert!(2 * all.faults.len() > Kind::ALL.len(), "{all}");
+    assert!(all.quorum_overlap_reads > 20 * all.seeds, "{all}");
+    assert!(2 * all.faults.len() > SimFaultKind::ALL.len(), "{all}");
 }
 
-/// Runs in which the ring changes: partitions move, machines come and go, and clients are served meanwhile.
+/// Partitions move and machines are added and removed while clients are served.
 #[test]
-fn the_ring_changes_and_nothing_breaks() {
-    let settings = Settings { kinds: vec![Kind::Ring], ..settings() };
-    let mut all = Figures::default();
+fn topology_changes_cause_no_violations() {
+    let settings = SimSettings { kinds: vec![SimFaultKind::Ring], ..settings() };
+    let mut all = SimStats::default();
     run_many(&[1, 2, 3, 4, 5], &settings, 2, |verdict| {
-        assert!(verdict.broken.is_empty(), "seed {}: {:?}", verdict.seed, verdict.broken);
-        all.add(&verdict.figures);
-        Wish::More
+        assert!(verdict.violations.is_empty(), "seed {}: {:?}", verdict.seed, verdict.violations);
+        all.add(&verdict.stats);
+        RunControl::Continue
     });
     assert!(all.ring_changes > 10 * all.seeds && all.moved > 100 * all.seeds, "{all}");
-    assert!(all.promised_reads > 100 * all.seeds, "{all}");
+    assert!(all.quorum_overlap_reads > 100 * all.seeds, "{all}");
 }
 
-/// A fault that is not named does not happen.
 #[test]
-fn only_the_faults_that_are_named_happen() {
-    let settings = Settings { kinds: vec![Kind::Crash, Kind::Pause], ..settings() };
+fn only_the_allowed_faults_are_injected() {
+    let settings =
+        SimSettings { kinds: vec![SimFaultKind::Crash, SimFaultKind::Pause], ..settings() };
     run_many(&[1, 2, 3], &settings, 2, |verdict| {
-        let happened: Vec<Kind> = verdict.figures.faults.keys().copied().collect();
-        assert!(happened.iter().all(|kind| settings.kinds.contains(kind)), "{happened:?}");
-        assert!(!happened.is_empty());
-        Wish::More
+        let injected: Vec<SimFaultKind> = verdict.stats.faults.keys().copied().collect();
+        assert!(injected.iter().all(|kind| settings.kinds.contains(kind)), "{injected:?}");
+        assert!(!injected.is_empty());
+        RunControl::Continue
     });
 }
 
-/// A commit's seeds are always the same, and another's are others.
 #[test]
-fn a_commit_draws_its_seeds() {
-    assert_eq!(seeds_of_commit("a", 3), seeds_of_commit("a", 5)[..3]);
-    assert_ne!(seeds_of_commit("a", 1), seeds_of_commit("b", 1));
+fn seeds_are_deterministic_per_commit_and_differ_between_commits() {
+    assert_eq!(seeds_from_commit("a", 3), seeds_from_commit("a", 5)[..3]);
+    assert_ne!(seeds_from_commit("a", 1), seeds_from_commit("b", 1));
 }

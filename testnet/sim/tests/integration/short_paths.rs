@@ -1,7 +1,9 @@
-//! The short paths are no second truth: a history has the same answers with and without them, and leaves the same on every disk.
+//! Tests that the short paths (fast paths) change neither the responses nor the contents of any
+//! disk.
 //!
-//! Requests come in waves, one for each key at once, so that they share messages and no race decides an answer. Between waves nodes are
-//! cut off or lose power. There are no hints and no anti-entropy: owners differ until a read repairs them.
+//! Requests are sent in waves of one per key, so that they share messages and no race affects a
+//! response. Between waves, nodes are isolated or lose power. Hints and anti-entropy are disabled,
+//! so owners differ until a read repairs them.
 
 use std::time::Duration;
 
@@ -9,15 +11,15 @@ use atoll_antientropy::{Kind, Operation};
 use atoll_node::{HintLimits, short_paths};
 use atoll_ring::NodeId;
 use atoll_transport::rng::SeededRng;
-use atoll_wire::{ErrorCode, Outcome};
+use atoll_wire::{ErrorCode, ReplicaOutcome};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
 use crate::bucket;
 use crate::cluster;
 
-use bucket::{Bucket, Said, Shown, add, once, put, remove, shown};
-use cluster::{Cluster, r, w};
+use bucket::{TestBucket, VisibleValue, WriteParams, add, once, put, remove, visible_value};
+use cluster::{TestCluster, r, w};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const KINDS: [Kind; 4] = [Kind::Register, Kind::Lww, Kind::Set, Kind::Counter];
@@ -25,50 +27,52 @@ const KEYS_PER_KIND: usize = 8;
 const WAVES: u32 = 60;
 
 #[test]
-fn a_history_is_the_same_with_and_without_short_paths() {
+fn history_is_identical_with_and_without_short_paths() {
     for seed in 1..=6 {
         let (short, long) = (history(seed, true), history(seed, false));
-        for (at, (short, long)) in short.seen.iter().zip(&long.seen).enumerate() {
+        for (at, (short, long)) in short.observations.iter().zip(&long.observations).enumerate() {
             assert_eq!(short, long, "seed {seed}, observation {at}");
         }
-        assert!(short.messages < long.messages, "the switch does nothing");
-        let is_repair = |seen: &Seen| matches!(seen, Seen::Read { behind: 1.., .. });
-        assert!(short.seen.iter().any(is_repair), "seed {seed}: owners never differed");
+        assert!(short.messages < long.messages, "short paths did not reduce the message count");
+        let is_repair = |observation: &ShortPathObservation| {
+            matches!(observation, ShortPathObservation::Read { behind: 1.., .. })
+        };
+        assert!(short.observations.iter().any(is_repair), "seed {seed}: owners never differed");
     }
 }
 
-struct History {
-    seen: Vec<Seen>,
+struct ObservedRun {
+    observations: Vec<ShortPathObservation>,
     messages: u64,
 }
 
 #[derive(Debug, PartialEq)]
-enum Seen {
-    Read { shown: Shown, behind: usize },
+enum ShortPathObservation {
+    Read { value: VisibleValue, behind: usize },
     Written,
     Failed(ErrorCode),
-    OnDisk(Option<Shown>),
+    OnDisk(Option<VisibleValue>),
 }
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-async fn history(seed: u64, short: bool) -> History {
+async fn history(seed: u64, short: bool) -> ObservedRun {
     short_paths::set(short);
-    let mut chance = SeededRng::of_seed(seed);
+    let mut rng = SeededRng::from_seed(seed);
     let no_hints = HintLimits { bytes_per_owner_max: 0, ..HintLimits::default() };
-    let mut cluster = Cluster::start_with(3, no_hints).await;
-    let buckets = join_all(KINDS.map(|kind| Bucket::create(&cluster, kind))).await;
+    let mut cluster = TestCluster::start_with(3, no_hints).await;
+    let buckets = join_all(KINDS.map(|kind| TestBucket::create(&cluster, kind))).await;
     let mut keys = Vec::new();
     for bucket in &buckets {
         for number in 0..KEYS_PER_KIND {
             let (name, contexts) = (number.to_string(), vec![Bytes::new()]);
-            keys.push(Key { bucket, name, chance: chance.split(), contexts });
+            keys.push(KeyDriver { bucket, name, rng: rng.split(), contexts });
         }
     }
-    let mut seen = Vec::new();
+    let mut observations = Vec::new();
     for wave in 0..WAVES {
-        let node = chance.of(&NODES);
+        let node = rng.choose(&NODES);
         cluster.heal();
-        match chance.below(6) {
+        match rng.below(6) {
             0 | 1 => cluster.isolate(node),
             2 => {
                 cluster.crash(node);
@@ -77,52 +81,58 @@ async fn history(seed: u64, short: bool) -> History {
             _ => {}
         }
         cluster.settle().await;
-        seen.extend(join_all(keys.iter_mut().map(|key| key.ask(wave))).await);
+        observations.extend(join_all(keys.iter_mut().map(|key| key.send_request(wave))).await);
         tokio::time::sleep(Duration::from_secs(2)).await; // virtual time: all deadlines pass
         for key in &keys {
             let states = NODES.map(|node| key.bucket.state(&cluster, node, &key.name));
-            seen.extend(states.map(|state| Seen::OnDisk(state.map(|it| Shown::of(&it.read(0))))));
+            observations.extend(states.map(|state| {
+                ShortPathObservation::OnDisk(
+                    state.map(|it| VisibleValue::from_reading(&it.read(0))),
+                )
+            }));
         }
     }
-    History { seen, messages: cluster.network.traffic().sent }
+    ObservedRun { observations, messages: cluster.network.traffic().sent }
 }
 
-struct Key<'a> {
-    bucket: &'a Bucket,
+struct KeyDriver<'a> {
+    bucket: &'a TestBucket,
     name: String,
-    chance: SeededRng,
-    /// Of its last answers. A write takes any of them, so some leave siblings.
+    rng: SeededRng,
+    /// The contexts of the latest responses. A write uses a random one, so some writes create
+    /// siblings.
     contexts: Vec<Bytes>,
 }
 
-impl Key<'_> {
-    async fn ask(&mut self, wave: u32) -> Seen {
-        let (via, level) = (self.chance.of(&NODES), self.chance.of(&[1, 2, 2, 3]));
-        let answer = if self.chance.happens(400) {
+impl KeyDriver<'_> {
+    async fn send_request(&mut self, wave: u32) -> ShortPathObservation {
+        let (via, level) = (self.rng.choose(&NODES), self.rng.choose(&[1, 2, 2, 3]));
+        let response = if self.rng.happens(400) {
             self.bucket.find(via, &self.name, None, &r(level)).await.map(|found| {
                 let replicas = found.receipt.replicas.iter();
-                let behind = replicas.filter(|it| it.outcome == Outcome::Behind).count();
-                (Seen::Read { shown: shown(&found), behind }, found.context)
+                let behind = replicas.filter(|it| it.outcome == ReplicaOutcome::Behind).count();
+                (ShortPathObservation::Read { value: visible_value(&found), behind }, found.context)
             })
         } else {
-            let (change, said) =
-                (self.change(wave), Said::context(&self.chance.of(&self.contexts)));
-            let stored = self.bucket.change(via, &self.name, &change, &said, &w(level)).await;
-            stored.map(|stored| (Seen::Written, stored.context))
+            let (change, request_context) =
+                (self.change(wave), WriteParams::context(&self.rng.choose(&self.contexts)));
+            let stored =
+                self.bucket.change(via, &self.name, &change, &request_context, &w(level)).await;
+            stored.map(|stored| (ShortPathObservation::Written, stored.context))
         };
-        match answer {
-            Ok((seen, context)) => {
+        match response {
+            Ok((observation, context)) => {
                 self.contexts.insert(0, context);
                 self.contexts.truncate(2);
-                seen
+                observation
             }
-            Err(failure) => Seen::Failed(failure.code),
+            Err(failure) => ShortPathObservation::Failed(failure.code),
         }
     }
 
     fn change(&mut self, wave: u32) -> Operation {
-        let element = [self.chance.of(&["a", "b", "c"])];
-        match (self.bucket.kind, self.chance.below(6)) {
+        let element = [self.rng.choose(&["a", "b", "c"])];
+        match (self.bucket.kind, self.rng.below(6)) {
             (_, 0) => Operation::Clear,
             (Kind::Set, 1 | 2) => remove(&element),
             (Kind::Set, _) => add(&element),

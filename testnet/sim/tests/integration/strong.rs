@@ -1,38 +1,39 @@
-//! Rules of strong keys that few seeds meet, each as a scripted story.
+//! Scripted scenarios for rules of strong keys that few seeds exercise.
 //!
-//! A story returns whether its clients were told the truth. That must hold for the node as it is, and fail with the deliberate bug
-//! against the rule. A story that goes wrong on its way panics, and so catches nothing.
+//! A scenario returns true if its clients received correct results. It must return true for the
+//! unmodified node and false with the mutation that violates the rule. A scenario whose setup fails
+//! panics, so that it cannot count as detecting the mutation.
 
 use std::time::Duration;
 
 use atoll_node::mutation::{self, Mutation};
-use atoll_paxos::{Condition, Memory, Phase};
-use atoll_ring::Command;
-use atoll_wire::{Effect, ErrorCode, Part, Request, Transact, Write};
+use atoll_paxos::{ChangeCondition, DedupLimits, TransactionPhase};
+use atoll_ring::MembershipCommand;
+use atoll_wire::{ErrorCode, Request, TransactRequest, TransactionPart, WriteEffect, WriteRequest};
 use bytes::Bytes;
 use tokio::time::sleep;
 
 use crate::{
     bucket::{once, put},
-    strong::stage::{KEY, Stage, write},
+    strong::fixture::{KEY, StrongFixture, write},
 };
 
+mod fixture;
 mod positions;
 mod rollback;
-mod stage;
 
-/// Enough for an owner that has lost its disk to be compared with the others.
-const DOUBT: Duration = Duration::from_secs(150);
+/// Long enough for an owner that lost its disk to synchronize with the others.
+const RECOVERY_TIME: Duration = Duration::from_secs(150);
 
 /// More operations than a record remembers.
-const MANY: usize = Memory::WITH_RECORD + 5;
+const MANY: usize = DedupLimits::IN_RECORD + 5;
 
-fn check(bug: Mutation, story: impl AsyncFn() -> bool) {
+fn check(bug: Mutation, scenario: impl AsyncFn() -> bool) {
     for bug in [None, Some(bug)] {
         mutation::set(bug);
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
-        assert_eq!(runtime.block_on(story()), bug.is_none(), "with {bug:?}");
+        assert_eq!(runtime.block_on(scenario()), bug.is_none(), "with {bug:?}");
     }
 }
 
@@ -40,153 +41,162 @@ fn is_accept(request: &Request) -> bool {
     matches!(request, Request::Replicate(_) | Request::Batch(_))
 }
 
-/// Only the home has accepted a change. A later read completes it.
+/// Only the proposer has accepted a write. A later read completes it.
 #[test]
-fn a_change_without_a_majority_may_still_count() {
+fn write_without_a_majority_reports_an_unknown_outcome() {
     check(Mutation::RefusedIsNotApplied, async || {
-        let (mut stage, [a, b, c]) = Stage::start().await;
-        stage.put(a, "ann", Condition::None).await.expect("up");
-        stage.cluster.crash_all(&[b, c]);
-        let failure = stage.put(a, "ben", Condition::None).await.expect_err("no majority");
-        stage.cluster.boot_all(&[b, c]).await;
-        stage.cluster.settle().await;
-        assert_eq!(stage.get(a, KEY).await.expect("up"), "ben");
-        failure.effect == Effect::Unknown
+        let (mut fixture, [a, b, c]) = StrongFixture::start().await;
+        fixture.put(a, "ann", ChangeCondition::None).await.expect("up");
+        fixture.cluster.crash_all(&[b, c]);
+        let failure = fixture.put(a, "ben", ChangeCondition::None).await.expect_err("no majority");
+        fixture.cluster.boot_all(&[b, c]).await;
+        fixture.cluster.settle().await;
+        assert_eq!(fixture.get(a, KEY).await.expect("up"), "ben");
+        failure.effect == WriteEffect::Unknown
     });
 }
 
-/// The first attempt arrives when its repetition is done and forgotten.
+/// The first attempt arrives after its retry has been applied and evicted from the record's
+/// history.
 #[test]
-fn a_late_first_attempt_does_not_count_again() {
+fn delayed_first_attempt_is_not_applied_twice() {
     check(Mutation::RaiseSince, async || {
-        let (mut stage, [a, b, _]) = Stage::start().await;
-        let client = stage.bucket.client().clone();
+        let (mut fixture, [a, b, _]) = StrongFixture::start().await;
+        let client = fixture.bucket.client().clone();
         let number = client.next_operation();
-        let add = |tried| Request::Write(Write { tried, ..write(&once(1)) });
+        let add = |tried| Request::Write(WriteRequest { is_retry: tried, ..write(&once(1)) });
         client.call_as(number, a, add(true), 2000).await.expect("up");
         for _ in 0..MANY {
-            stage.ask(a, add(false)).await.expect("up");
+            fixture.call(a, add(false)).await.expect("up");
         }
-        stage.cluster.crash(a);
-        stage.cluster.settle().await;
-        let sum = stage.get(b, KEY).await.expect("two are up");
+        fixture.cluster.crash(a);
+        fixture.cluster.settle().await;
+        let sum = fixture.get(b, KEY).await.expect("two are up");
         drop(client.call_as(number, b, add(false), 2000).await);
-        stage.get(b, KEY).await.expect("two are up") == sum
+        fixture.get(b, KEY).await.expect("two are up") == sum
     });
 }
 
-/// Two old owners have not heard of a move, and go on. The other three nodes are a majority of all five.
+/// Two old owners have not learned of a move and continue. The other three nodes are a majority of
+/// all five.
 #[test]
-fn a_move_needs_a_majority_of_the_old_owners() {
+fn write_during_a_move_needs_a_majority_of_the_old_owners() {
     check(Mutation::OneMajority, async || {
-        let (mut stage, [a, b, c, d, e]) = Stage::start().await;
-        stage.cluster.split(&[a, b]);
-        stage.begin_move([d, e, c]).await;
-        stage.put(a, "ann", Condition::Absent).await.expect("two of three");
-        stage.put(c, "ben", Condition::Absent).await.is_err()
+        let (mut fixture, [a, b, c, d, e]) = StrongFixture::start().await;
+        fixture.cluster.split(&[a, b]);
+        fixture.begin_move([d, e, c]).await;
+        fixture.put(a, "ann", ChangeCondition::Absent).await.expect("two of three");
+        fixture.put(c, "ben", ChangeCondition::Absent).await.is_err()
     });
 }
 
-/// A condition fails on a value that only the home has, and the home dies.
+/// A condition fails against a value that only the proposer has, and then the proposer crashes.
 #[test]
-fn a_failed_condition_waits_for_a_majority() {
+fn failed_condition_is_reported_only_after_a_majority_accepts() {
     check(Mutation::EarlyNotMet, async || {
-        let (mut stage, [a, b, c]) = Stage::start().await;
-        stage.lose(&[b, c], is_accept);
-        stage.put(a, "ann", Condition::None).await.expect_err("nobody accepts");
-        let failure = stage.put(a, "ben", Condition::Absent).await.expect_err("nobody accepts");
-        stage.cluster.crash(a);
-        stage.lose(&[b, c], |_| false);
-        stage.cluster.settle().await;
-        assert_eq!(stage.get(b, KEY).await.expect("two are up"), "");
+        let (mut fixture, [a, b, c]) = StrongFixture::start().await;
+        fixture.drop_requests(&[b, c], is_accept);
+        fixture.put(a, "ann", ChangeCondition::None).await.expect_err("no peer accepts");
+        let failure =
+            fixture.put(a, "ben", ChangeCondition::Absent).await.expect_err("no peer accepts");
+        fixture.cluster.crash(a);
+        fixture.drop_requests(&[b, c], |_| false);
+        fixture.cluster.settle().await;
+        assert_eq!(fixture.get(b, KEY).await.expect("two are up"), "");
         failure.code != ErrorCode::ConditionNotMet
     });
 }
 
-/// The joiner promises a ballot before it copies. After the move it forms a majority with the owner that missed the value.
+/// The joiner promises a ballot before it copies. After the move it forms a majority with the owner
+/// that missed the value.
 #[test]
-fn a_joiner_copies_whatever_it_has_promised() {
+fn joining_owner_copies_records_despite_a_higher_promise() {
     check(Mutation::CopyObeysPromise, async || {
-        let (mut stage, [a, b, c, d]) = Stage::start().await;
-        stage.lose(&[c], is_accept);
-        stage.put(a, "ann", Condition::None).await.expect("two of three");
-        stage.lose(&[a], |request| matches!(request, Request::Copy(_)));
-        stage.begin_move([d, b, c]).await;
-        stage.prepare(b, &[d]).await;
-        stage.lose(&[a, c], |_| false);
+        let (mut fixture, [a, b, c, d]) = StrongFixture::start().await;
+        fixture.drop_requests(&[c], is_accept);
+        fixture.put(a, "ann", ChangeCondition::None).await.expect("two of three");
+        fixture.drop_requests(&[a], |request| matches!(request, Request::Copy(_)));
+        fixture.begin_move([d, b, c]).await;
+        fixture.prepare(b, &[d]).await;
+        fixture.drop_requests(&[a, c], |_| false);
         sleep(Duration::from_secs(60)).await;
-        let partitions = vec![(stage.partition, stage.cluster.view.epoch())];
-        stage.change_ring(d, Command::Finish { partitions }).await;
-        stage.cluster.crash(b);
-        stage.cluster.settle().await;
-        stage.get(c, KEY).await.expect("two are up") == "ann"
+        let partitions = vec![(fixture.partition, fixture.cluster.view.epoch())];
+        fixture.change_ring(d, MembershipCommand::Finish { partitions }).await;
+        fixture.cluster.crash(b);
+        fixture.cluster.settle().await;
+        fixture.get(c, KEY).await.expect("two are up") == "ann"
     });
 }
 
-/// Both owners that had the latest value lose their disks. Each can hear only the one that missed it.
+/// Both owners that had the latest value lose their disks. Each can synchronize only with the owner
+/// that missed it.
 #[test]
-fn one_witness_is_too_few_after_a_lost_disk() {
+fn one_intact_peer_is_not_enough_to_vote_after_disk_loss() {
     check(Mutation::VoteAfterOne, async || {
-        let (mut stage, [a, b, c]) = Stage::start().await;
-        stage.cluster.release_exchange();
-        stage.put(a, "ann", Condition::None).await.expect("up");
-        stage.cluster.crash(a);
-        stage.cluster.settle().await;
-        stage.put(b, "ben", Condition::None).await.expect("two of three");
-        stage.cluster.wipe(b);
-        stage.cluster.wipe(c);
-        stage.cluster.boot_all(&[a, b, c]).await;
-        sleep(DOUBT).await;
-        stage.get(a, KEY).await.is_err()
+        let (mut fixture, [a, b, c]) = StrongFixture::start().await;
+        fixture.cluster.enable_anti_entropy();
+        fixture.put(a, "ann", ChangeCondition::None).await.expect("up");
+        fixture.cluster.crash(a);
+        fixture.cluster.settle().await;
+        fixture.put(b, "ben", ChangeCondition::None).await.expect("two of three");
+        fixture.cluster.wipe(b);
+        fixture.cluster.wipe(c);
+        fixture.cluster.boot_all(&[a, b, c]).await;
+        sleep(RECOVERY_TIME).await;
+        fixture.get(a, KEY).await.is_err()
     });
 }
 
-/// A key does not hear that its transaction is committed, while many others end at the anchor.
+/// One key misses the commit of its transaction while many other transactions finish at the anchor.
 #[test]
-fn an_anchor_keeps_a_commit_until_all_keys_know() {
+fn anchor_retains_a_commit_until_all_keys_have_applied_it() {
     check(Mutation::ForgetOutcomeEarly, async || {
-        let (stage, [a, b, c, d]) = Stage::start().await;
+        let (fixture, [a, b, c, d]) = StrongFixture::start().await;
         let mut keys = (0..).map(|number| format!("other{number}"));
-        let other = keys.find(|key| !stage.bucket.owners(key).contains(&a)).expect("there is one");
-        let parts = [KEY, &other].map(|key| Part {
+        let other =
+            keys.find(|key| !fixture.bucket.owners(key).contains(&a)).expect("such a key exists");
+        let parts = [KEY, &other].map(|key| TransactionPart {
             key: Bytes::copy_from_slice(key.as_bytes()),
-            condition: Condition::None,
+            condition: ChangeCondition::None,
             token: 0,
             operation: put("ann").encode().into(),
         });
-        let transact = |parts: &[Part]| Request::Transact(Transact::of(Bytes::new(), false, parts));
-        stage.lose(&[b, c, d], |request| {
-            matches!(request, Request::StrongWrite(it) if it.phase == Phase::Finish { commit: true })
+        let transact = |parts: &[TransactionPart]| {
+            Request::Transact(TransactRequest::new(Bytes::new(), false, parts))
+        };
+        fixture.drop_requests(&[b, c, d], |request| {
+            matches!(request, Request::StrongWrite(it) if it.phase == TransactionPhase::Finish { commit: true })
         });
-        stage.ask(a, transact(&parts)).await.expect("up");
+        fixture.call(a, transact(&parts)).await.expect("up");
         for _ in 0..MANY {
-            stage.ask(a, transact(&parts[..1])).await.expect("up");
+            fixture.call(a, transact(&parts[..1])).await.expect("up");
         }
-        stage.get(b, &other).await.expect("up") == "ann"
+        fixture.get(b, &other).await.expect("up") == "ann"
     });
 }
 
 #[test]
 fn transaction_with_a_damaged_first_key_does_not_block_its_other_keys() {
     check(Mutation::AnchorAtDamagedKey, async || {
-        let (stage, nodes @ [a, _, _]) = Stage::start().await;
-        stage.put(a, "ann", Condition::None).await.expect("up");
-        stage.cluster.settle().await;
+        let (fixture, nodes @ [a, _, _]) = StrongFixture::start().await;
+        fixture.put(a, "ann", ChangeCondition::None).await.expect("up");
+        fixture.cluster.settle().await;
         for node in nodes {
-            let store = stage.cluster.store(node);
-            assert!(store.damage(atoll_node::storage::Space::Data, &stage.bucket.row(KEY)));
+            let store = fixture.cluster.store(node);
+            assert!(store.damage(atoll_node::storage::Keyspace::Data, &fixture.bucket.row(KEY)));
         }
-        let parts = [KEY, "intact"].map(|key| Part {
+        let parts = [KEY, "intact"].map(|key| TransactionPart {
             key: Bytes::copy_from_slice(key.as_bytes()),
-            condition: Condition::None,
+            condition: ChangeCondition::None,
             token: 0,
             operation: put("ben").encode().into(),
         });
-        let transact = Request::Transact(Transact::of(Bytes::new(), false, &parts));
-        stage.ask(a, transact).await.expect_err("the first key is lost");
-        stage.cluster.settle().await;
-        let failure = stage.put(a, "ben", Condition::None).await.expect_err("the key is lost");
+        let transact = Request::Transact(TransactRequest::new(Bytes::new(), false, &parts));
+        fixture.call(a, transact).await.expect_err("the first key is lost");
+        fixture.cluster.settle().await;
+        let failure =
+            fixture.put(a, "ben", ChangeCondition::None).await.expect_err("the key is lost");
         assert_eq!(failure.code, ErrorCode::Corrupt, "{failure}");
-        stage.get(a, "intact").await.is_ok()
+        fixture.get(a, "intact").await.is_ok()
     });
 }

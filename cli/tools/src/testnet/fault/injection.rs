@@ -7,22 +7,23 @@
 use std::future::pending;
 
 use atoll_testnet::{
-    Event, FaultError, Node, Outage, SeededRng, State, Testnet, certificates,
-    faults::{self, Effect, Fault, LinkEffect, Schedule, links},
+    FaultError, Outage, RandomSample, Testnet, TestnetEvent, TestnetNode, TestnetNodeState,
+    certificates,
+    faults::{self, FaultTiming, LinkEffect, TestnetFault, TestnetFaultEffect, links},
     start, stop,
 };
-use atoll_wire::{FaultList, faults::When};
+use atoll_wire::{FaultList, faults::FaultWindow};
 use clap::Args;
 
 use super::{now_ms, table};
 use crate::{
-    exit::{Failed, Result},
-    output::Format,
+    exit::{CliError, CliResult},
+    output::OutputFormat,
     testnet::{
         damage, launcher, lock,
-        messages::line,
+        messages::print_event,
+        selection::{self, SelectedNodes},
         show,
-        which::{self, Chosen},
     },
 };
 
@@ -31,13 +32,14 @@ use crate::{
 pub struct FaultSpec {
     /// The fault and its arguments; see below
     #[arg(value_name = "FAULT", required = true)]
-    words: Vec<String>,
+    arguments: Vec<String>,
 
     /// Apply the fault to only COUNT of NODES, chosen at random [default: 1]
-    #[arg(long, value_name = "COUNT", num_args = 0..=1, default_missing_value = "1", value_parser = which::count)]
+    #[arg(long, value_name = "COUNT", num_args = 0..=1, default_missing_value = "1", value_parser = selection::count)]
     random: Option<usize>,
 
-    /// Seed for --random, corrupt, lossy links, and the node order of half, minority, bridge and ring
+    /// Seed for --random, corrupt, lossy links, and the node order of half, minority, bridge and
+    /// ring
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u32>,
 
@@ -49,37 +51,38 @@ pub struct FaultSpec {
 /// A validated fault whose nodes have been resolved.
 pub struct Injection {
     /// The fault.
-    pub fault: Fault,
+    pub fault: TestnetFault,
     /// Its duration and repetition, if it has any.
-    pub schedule: Option<Schedule>,
+    pub schedule: Option<FaultTiming>,
     /// The testnet, the nodes that the fault names, and the seed.
-    target: Chosen,
+    target: SelectedNodes,
 }
 
 impl FaultSpec {
     /// Parses the fault and checks that it fits the testnet.
-    pub async fn resolve(&self, testnet: Testnet) -> Result<Injection> {
-        let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
-        let invalid = |error| Failed::refused(error).hint("atoll testnet fault add --help");
-        let (Fault { effect, groups, direction }, schedule) =
-            faults::parse(&words).map_err(invalid)?;
+    pub async fn resolve(&self, testnet: Testnet) -> CliResult<Injection> {
+        let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
+        let invalid = |error| CliError::refused(error).hint("atoll testnet fault add --help");
+        let (TestnetFault { effect, groups, direction }, schedule) =
+            faults::parse(&arguments).map_err(invalid)?;
         if self.random.is_some() && groups.len() != 1 {
             return Err(invalid("--random needs exactly one group of nodes".into()));
         }
-        let needs_seed = self.random.is_some() || matches!(effect, Effect::Corrupt(_));
-        if self.seed.is_some() && !needs_seed && !matches!(effect, Effect::Link(_)) {
+        let needs_seed = self.random.is_some() || matches!(effect, TestnetFaultEffect::Corrupt(_));
+        if self.seed.is_some() && !needs_seed && !matches!(effect, TestnetFaultEffect::Link(_)) {
             let message = format!("--seed has no effect on `{}`", effect.name());
-            return Err(Failed::refused(message).hint("add --random, or leave it out"));
+            return Err(CliError::refused(message).hint("add --random, or leave it out"));
         }
         let seed = self.seed.or_else(|| needs_seed.then(rand::random)).map(u64::from);
-        let random = self.random.zip(seed).map(|(count, seed)| SeededRng { count, seed });
-        let groups = which::choose_groups(&testnet, groups, random, self.bucket.as_deref()).await?;
-        let ids = |group: &Vec<Node>| group.iter().map(|node| node.id).collect();
-        let fault = Fault { effect, groups: groups.iter().map(ids).collect(), direction };
+        let random = self.random.zip(seed).map(|(count, seed)| RandomSample { count, seed });
+        let groups =
+            selection::choose_groups(&testnet, groups, random, self.bucket.as_deref()).await?;
+        let ids = |group: &Vec<TestnetNode>| group.iter().map(|node| node.id).collect();
+        let fault = TestnetFault { effect, groups: groups.iter().map(ids).collect(), direction };
         if let (true, Some(seed)) = (needs_seed, seed) {
             eprintln!("chosen with --seed {seed}: {fault}");
         }
-        let target = Chosen { testnet, nodes: groups.concat(), seed };
+        let target = SelectedNodes { testnet, nodes: groups.concat(), seed };
         let injection = Injection { fault, schedule, target };
         injection.check().await?;
         Ok(injection)
@@ -88,21 +91,23 @@ impl FaultSpec {
 
 impl Injection {
     /// Checks the preconditions of the fault.
-    async fn check(&self) -> Result<()> {
-        let Chosen { testnet, nodes, .. } = &self.target;
+    async fn check(&self) -> CliResult<()> {
+        let SelectedNodes { testnet, nodes, .. } = &self.target;
         match self.fault.effect {
-            Effect::ExpireCertificate if !testnet.spec().allow_faults => {
+            TestnetFaultEffect::ExpireCertificate if !testnet.spec().allow_faults => {
                 let (testnet, node) = (testnet.name().to_owned(), nodes[0].id);
                 return Err(FaultError::NotAllowed { testnet, node }.into());
             }
             // Wide-area latencies slow down the start of a cluster, so they are added after it.
-            Effect::Link(LinkEffect::Wan3) => {
+            TestnetFaultEffect::Link(LinkEffect::Wan3) => {
                 let reports = atoll_testnet::status(testnet).await?;
-                if let Some(report) = reports.iter().find(|report| report.state != State::Ready) {
-                    let (node, state) = (report.node.id, report.state.word());
+                if let Some(report) =
+                    reports.iter().find(|report| report.state != TestnetNodeState::Ready)
+                {
+                    let (node, state) = (report.node.id, report.state.as_str());
                     let message =
                         format!("wan3 needs all nodes to be ready, but {node} is {state}");
-                    return Err(Failed::refused(message).hint("atoll testnet up"));
+                    return Err(CliError::refused(message).hint("atoll testnet up"));
                 }
             }
             _ => {}
@@ -111,37 +116,47 @@ impl Injection {
     }
 
     /// Applies the fault. Reports progress and the result only if a format is given.
-    pub async fn begin(&self, format: Option<Format>) -> Result<()> {
-        let Chosen { testnet, nodes, seed } = &self.target;
+    pub async fn begin(&self, format: Option<OutputFormat>) -> CliResult<()> {
+        let SelectedNodes { testnet, nodes, seed } = &self.target;
         let mut launcher = launcher()?;
-        let mut report = |event: Event| {
+        let mut report = |event: TestnetEvent| {
             if format.is_some() {
-                line(event);
+                print_event(event);
             }
         };
         let _lock = lock(testnet).await?;
         let effect = self.fault.effect;
         match effect {
-            Effect::Link(_) | Effect::Node(_) => return self.update_lists(format).await,
-            Effect::Corrupt(records) => {
+            TestnetFaultEffect::Link(_) | TestnetFaultEffect::Node(_) => {
+                return self.update_lists(format).await;
+            }
+            TestnetFaultEffect::Corrupt(records) => {
                 stop::kill_running(nodes, &mut report).await?;
                 return damage::corrupt(&self.target, records, seed.unwrap_or_default(), format);
             }
-            Effect::TruncateJournal(bytes) => {
+            TestnetFaultEffect::TruncateJournal(bytes) => {
                 stop::kill_running(nodes, &mut report).await?;
                 return damage::truncate(&self.target, bytes, format);
             }
-            Effect::Outage(outage) => outage.begin(nodes, &launcher, &mut report).await?,
-            Effect::ExpireCertificate => certificates::expire(testnet, nodes, &mut report).await?,
-            Effect::Restart | Effect::FailWrite(_) | Effect::FailSync(_) => {
-                if let Effect::FailWrite(number) | Effect::FailSync(number) = effect {
+            TestnetFaultEffect::Outage(outage) => {
+                outage.begin(nodes, &launcher, &mut report).await?
+            }
+            TestnetFaultEffect::ExpireCertificate => {
+                certificates::expire(testnet, nodes, &mut report).await?
+            }
+            TestnetFaultEffect::Restart
+            | TestnetFaultEffect::FailWrite(_)
+            | TestnetFaultEffect::FailSync(_) => {
+                if let TestnetFaultEffect::FailWrite(number)
+                | TestnetFaultEffect::FailSync(number) = effect
+                {
                     let option = format!("--{}={number}", effect.name());
                     launcher.node_arguments = vec!["--allow-faults".into(), option];
                 }
                 Outage::Stop.begin(nodes, &launcher, &mut report).await?;
                 match format {
                     // A benchmark does not wait: it measures how the nodes come back.
-                    None => start::begin(testnet, &launcher, nodes)?,
+                    None => start::spawn_missing(testnet, &launcher, nodes)?,
                     Some(_) => {
                         start::start(testnet, &launcher, nodes.clone(), pending(), &mut report)
                             .await?;
@@ -150,35 +165,39 @@ impl Injection {
             }
         }
         match (format, effect) {
-            (Some(format), Effect::Outage(Outage::Wipe)) => show::wiped(&self.target, format),
-            (Some(format), _) => self.target.done(effect.name(), format),
+            (Some(format), TestnetFaultEffect::Outage(Outage::Wipe)) => {
+                show::wiped(&self.target, format)
+            }
+            (Some(format), _) => self.target.print_result(effect.name(), format),
             (None, _) => {}
         }
         Ok(())
     }
 
     /// Ends the fault, unless the nodes end it on their own. The testnet's lock must be held.
-    pub async fn end(&self) -> Result<()> {
-        let Chosen { testnet, nodes, .. } = &self.target;
+    pub async fn end(&self) -> CliResult<()> {
+        let SelectedNodes { testnet, nodes, .. } = &self.target;
         match self.fault.effect {
-            Effect::Outage(outage) => outage.end(testnet, &launcher()?, nodes)?,
-            Effect::Corrupt(_) | Effect::TruncateJournal(_) => {
-                start::begin(testnet, &launcher()?, nodes)?;
+            TestnetFaultEffect::Outage(outage) => outage.end(testnet, &launcher()?, nodes)?,
+            TestnetFaultEffect::Corrupt(_) | TestnetFaultEffect::TruncateJournal(_) => {
+                start::spawn_missing(testnet, &launcher()?, nodes)?;
             }
-            Effect::ExpireCertificate => certificates::renew(testnet, nodes, &mut |_| {}).await?,
+            TestnetFaultEffect::ExpireCertificate => {
+                certificates::renew(testnet, nodes, &mut |_| {}).await?
+            }
             _ => {}
         }
         Ok(())
     }
 
     /// Adds a link, disk or clock fault to the fault lists of the nodes.
-    async fn update_lists(&self, format: Option<Format>) -> Result<()> {
-        let Chosen { testnet, nodes, seed } = &self.target;
+    async fn update_lists(&self, format: Option<OutputFormat>) -> CliResult<()> {
+        let SelectedNodes { testnet, nodes, seed } = &self.target;
         let now_ms = now_ms();
         let when = self.schedule.map(|schedule| schedule.starting_at(now_ms));
-        let (name, plan, updated) = if let Effect::Node(fault) = self.fault.effect {
+        let (name, plan, updated) = if let TestnetFaultEffect::Node(fault) = self.fault.effect {
             let updated = faults::change(testnet, nodes, |_, list| fault.put(list, when)).await?;
-            let (name, details) = fault.says();
+            let (name, details) = fault.describe();
             (format!("{name}: {details}"), None, updated)
         } else {
             let plan = self.link_plan(when)?;
@@ -190,19 +209,19 @@ impl Injection {
             (self.fault.effect.name().to_owned(), Some(plan), updated)
         };
         if let Some(format) = format {
-            table::broken(testnet, name, plan.as_ref(), when, &updated, format);
+            table::print_injected(testnet, name, plan.as_ref(), when, &updated, format);
         }
         Ok(())
     }
 
     /// Computes the link rules. For a shape, a seed shuffles the order of the nodes.
-    fn link_plan(&self, when: Option<When>) -> Result<links::Plan> {
+    fn link_plan(&self, when: Option<FaultWindow>) -> CliResult<links::LinkPlan> {
         let nodes = self.target.testnet.nodes().into_iter();
-        let mut nodes: Vec<links::Named> = nodes.map(|node| (node.id, node.zone)).collect();
-        if let (Effect::Link(LinkEffect::Shape(_)), Some(seed)) =
+        let mut nodes: Vec<links::ZonedNode> = nodes.map(|node| (node.id, node.zone)).collect();
+        if let (TestnetFaultEffect::Link(LinkEffect::Shape(_)), Some(seed)) =
             (self.fault.effect, self.target.seed)
         {
-            let mut rng = atoll_transport::rng::SeededRng::of_seed(seed);
+            let mut rng = atoll_transport::rng::SeededRng::from_seed(seed);
             for index in (1..nodes.len()).rev() {
                 nodes.swap(index, usize::try_from(rng.below(index as u64 + 1)).unwrap_or(0));
             }

@@ -1,4 +1,4 @@
-//! What is broken on purpose, as a table and as documents.
+//! Prints injected faults as tables and JSON.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -6,31 +6,32 @@ use atoll_client::NodeId;
 use atoll_testnet::{
     NodeFault, Testnet,
     faults::{
-        Place, Standing,
-        links::{Plan, is_over},
+        FaultDelivery, NodeFaultList,
+        links::{LinkPlan, is_over},
     },
 };
-use atoll_wire::faults::{LinkFault, When};
+use atoll_wire::faults::{FaultWindow, LinkFault};
 use serde::Serialize;
 
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 
 #[derive(Serialize)]
-struct Listed {
+struct FaultListOutput {
     schema: &'static str,
     name: String,
-    faults: Vec<Line>,
+    faults: Vec<FaultRow>,
 }
 
 /// One fault of one node.
 #[derive(Default, Serialize)]
-struct Line {
+struct FaultRow {
     from: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     to: Option<String>,
     fault: String,
-    what: String,
-    /// `now`, `later` (its time has not come, or comes again), or where the node does not run: when that takes effect.
+    details: String,
+    /// `now`, `later` (scheduled for a future interval), or, for a node that is not running, when
+    /// the fault will take effect.
     state: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     since_ms: Option<u64>,
@@ -40,75 +41,81 @@ struct Line {
     every_ms: Option<u64>,
 }
 
-/// `atoll testnet fault ls`.
+/// Prints the output of `atoll testnet fault ls`.
 pub fn ls(
     testnet: &Testnet,
-    standing: &[Standing],
+    node_faults: &[NodeFaultList],
     expired: &[NodeId],
     now_ms: u64,
-    format: Format,
+    format: OutputFormat,
 ) {
-    let of_list = standing.iter().flat_map(|one| lines(one, now_ms));
-    let faults: Vec<Line> = of_list.chain(expired.iter().copied().map(expired_line)).collect();
+    let from_lists = node_faults.iter().flat_map(|entry| lines(entry, now_ms));
+    let faults: Vec<FaultRow> =
+        from_lists.chain(expired.iter().copied().map(expired_line)).collect();
     match format {
-        Format::Json => output::json(&Listed {
+        OutputFormat::Json => output::json(&FaultListOutput {
             schema: "atoll.testnet-faults/v1",
             name: testnet.name().to_owned(),
             faults,
         }),
-        Format::Table if faults.is_empty() => eprintln!("nothing is broken on purpose"),
-        Format::Table | Format::Plain => {
+        OutputFormat::Table if faults.is_empty() => eprintln!("no active faults"),
+        OutputFormat::Table | OutputFormat::Plain => {
             let rows: Vec<Vec<String>> = faults.iter().map(|line| row(line, now_ms)).collect();
-            let headings = ["FROM", "TO", "FAULT", "WHAT", "STATE", "SINCE", "UNTIL"];
+            let headings = ["FROM", "TO", "FAULT", "DETAILS", "STATE", "SINCE", "UNTIL"];
             output::rows(format, &headings, &rows);
         }
     }
 }
 
-/// A certificate that has expired: for everybody, and until it is renewed.
-fn expired_line(node: NodeId) -> Line {
-    Line {
+/// Returns the row for an expired certificate, which affects all peers until it is renewed.
+fn expired_line(node: NodeId) -> FaultRow {
+    FaultRow {
         from: node.to_string(),
         fault: "certificate".to_owned(),
-        what: "expired".to_owned(),
+        details: "expired".to_owned(),
         state: "now",
-        ..Line::default()
+        ..FaultRow::default()
     }
 }
 
-/// Everything on the list of one node that is not over.
-fn lines(standing: &Standing, now_ms: u64) -> Vec<Line> {
-    let Standing { node, list, place } = standing;
-    let line = |to: Option<NodeId>, fault: &str, what: String, when: Option<When>| Line {
-        from: node.to_string(),
-        to: to.map(|to| to.to_string()),
-        fault: fault.to_owned(),
-        what,
-        state: match place {
-            Place::FileOfStopped | Place::FileOfPaused => takes_effect(*place).0,
-            // it reads its file: as good as told
-            Place::InForce | Place::FileOfExpired if when.is_none_or(|when| when.is_at(now_ms)) => {
-                "now"
-            }
-            Place::InForce | Place::FileOfExpired => "later",
-        },
-        since_ms: when.map(|when| when.from_ms),
-        until_ms: when.and_then(|when| when.until_ms),
-        every_ms: when.and_then(|when| when.every_ms),
-    };
+/// Returns a row for each fault of a node that has not ended.
+fn lines(node_faults: &NodeFaultList, now_ms: u64) -> Vec<FaultRow> {
+    let NodeFaultList { node, list, delivery } = node_faults;
+    let line =
+        |to: Option<NodeId>, fault: &str, details: String, when: Option<FaultWindow>| FaultRow {
+            from: node.to_string(),
+            to: to.map(|to| to.to_string()),
+            fault: fault.to_owned(),
+            details,
+            state: match delivery {
+                FaultDelivery::FileOfStopped | FaultDelivery::FileOfPaused => {
+                    takes_effect(*delivery).0
+                }
+                // A node with an expired certificate polls its fault file, so the fault is active.
+                FaultDelivery::Active | FaultDelivery::FileOfExpired
+                    if when.is_none_or(|when| when.is_active_at(now_ms)) =>
+                {
+                    "now"
+                }
+                FaultDelivery::Active | FaultDelivery::FileOfExpired => "later",
+            },
+            since_ms: when.map(|when| when.from_ms),
+            until_ms: when.and_then(|when| when.until_ms),
+            every_ms: when.and_then(|when| when.every_ms),
+        };
     let mut rules: Vec<&LinkFault> =
         list.links.iter().filter(|rule| !is_over(rule, now_ms)).collect();
     rules.sort_by_key(|rule| rule.peer);
     let links = rules.into_iter().map(|rule| {
-        let name = if rule.name.is_empty() { "by hand" } else { &rule.name };
-        line(Some(rule.peer), name, of_link(rule), rule.when)
+        let name = if rule.name.is_empty() { "manual" } else { &rule.name };
+        line(Some(rule.peer), name, describe_link(rule), rule.when)
     });
-    let mut all: Vec<Line> = links.collect();
+    let mut all: Vec<FaultRow> = links.collect();
     all.extend(NodeFault::on(list).map(|(fault, when)| {
-        let (word, what) = fault.says();
-        line(None, word, what, when)
+        let (label, details) = fault.describe();
+        line(None, label, details, when)
     }));
-    let step = |step: &atoll_wire::faults::Step| format!("{step:?}").to_lowercase();
+    let step = |step: &atoll_wire::faults::MoveStep| format!("{step:?}").to_lowercase();
     if !list.hold.is_empty() {
         let steps = list.hold.iter().map(step).collect::<Vec<_>>().join(", ");
         all.push(line(None, "hold", steps, None));
@@ -116,8 +123,8 @@ fn lines(standing: &Standing, now_ms: u64) -> Vec<Line> {
     all
 }
 
-/// What happens on a link: `40 ms ± 10 ms, lost 5 %`.
-fn of_link(rule: &LinkFault) -> String {
+/// Describes a link fault, e.g. `40 ms ± 10 ms, loss 5 %`.
+fn describe_link(rule: &LinkFault) -> String {
     let delay = rule.delay_ms.map(|delay| match rule.jitter_ms {
         Some(jitter) => format!("{delay} ms ± {jitter} ms"),
         None => format!("{delay} ms"),
@@ -126,40 +133,40 @@ fn of_link(rule: &LinkFault) -> String {
     let all = [
         rule.cut.then(|| "cut".to_owned()),
         delay,
-        rule.drop.map(|chance| format!("lost {chance}")),
-        rule.duplicate.map(|chance| format!("twice {chance}")),
-        rule.reorder.map(|chance| format!("overtaken {chance}")),
+        rule.drop.map(|probability| format!("loss {probability}")),
+        rule.duplicate.map(|probability| format!("duplication {probability}")),
+        rule.reorder.map(|probability| format!("reordering {probability}")),
         rule.bandwidth_bits.map(rate),
     ];
     all.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-fn row(line: &Line, now_ms: u64) -> Vec<String> {
+fn row(line: &FaultRow, now_ms: u64) -> Vec<String> {
     let until = match (line.until_ms, line.every_ms) {
         (None, _) => "healed".to_owned(),
-        (Some(until), None) => in_time(until, now_ms),
-        (Some(_), Some(every)) => format!("again every {}", span(every)),
+        (Some(until), None) => format_deadline(until, now_ms),
+        (Some(_), Some(every)) => format!("repeats every {}", format_duration(every)),
     };
     vec![
         line.from.clone(),
         line.to.clone().unwrap_or_else(|| "-".into()),
         line.fault.clone(),
-        line.what.clone(),
+        line.details.clone(),
         line.state.to_owned(),
         line.since_ms.map_or_else(|| "-".into(), clock_time),
         until,
     ]
 }
 
-fn in_time(until_ms: u64, now_ms: u64) -> String {
-    format!("{} (in {})", clock_time(until_ms), span(until_ms.saturating_sub(now_ms)))
+fn format_deadline(until_ms: u64, now_ms: u64) -> String {
+    format!("{} (in {})", clock_time(until_ms), format_duration(until_ms.saturating_sub(now_ms)))
 }
 
-fn span(ms: u64) -> String {
+fn format_duration(ms: u64) -> String {
     humantime::format_duration(Duration::from_millis(ms)).to_string()
 }
 
-/// A moment, in the one time zone that every machine knows: `2026-10-01T11:20:30Z`.
+/// Formats a timestamp in UTC, e.g. `2026-10-01T11:20:30Z`.
 fn clock_time(ms: u64) -> String {
     UNIX_EPOCH
         .checked_add(Duration::from_millis(ms))
@@ -167,139 +174,146 @@ fn clock_time(ms: u64) -> String {
 }
 
 #[derive(Default, Serialize)]
-struct Changed {
+struct FaultChangeOutput {
     schema: &'static str,
     name: String,
     fault: String,
-    /// Links that it is about, as many as there are rules.
-    links: Vec<Link>,
+    /// The affected links, one for each rule.
+    links: Vec<AffectedLink>,
     #[serde(skip_serializing_if = "Option::is_none")]
     until_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     every_ms: Option<u64>,
-    nodes: Vec<Node>,
+    nodes: Vec<AffectedNode>,
     next: String,
 }
 
 #[derive(Serialize)]
-struct Link {
+struct AffectedLink {
     from: String,
     to: String,
-    what: String,
+    details: String,
 }
 
 #[derive(Serialize)]
-struct Node {
+struct AffectedNode {
     node: String,
     takes_effect: &'static str,
 }
 
-/// What was just broken: links by a plan, or something in nodes.
-pub fn broken(
+/// Prints a fault that was just injected: either link rules (`plan`) or a node fault.
+pub fn print_injected(
     testnet: &Testnet,
     fault: String,
-    plan: Option<&Plan>,
-    when: Option<When>,
-    told: &[Standing],
-    format: Format,
+    plan: Option<&LinkPlan>,
+    when: Option<FaultWindow>,
+    updated: &[NodeFaultList],
+    format: OutputFormat,
 ) {
     let rules = plan.into_iter().flat_map(|plan| &plan.rules);
     let rules = rules.flat_map(|(from, rules)| rules.iter().map(move |rule| (from, rule)));
-    let links: Vec<Link> = rules
-        .map(|(from, rule)| Link {
+    let links: Vec<AffectedLink> = rules
+        .map(|(from, rule)| AffectedLink {
             from: from.to_string(),
             to: rule.peer.to_string(),
-            what: of_link(rule),
+            details: describe_link(rule),
         })
         .collect();
     let heal = if plan.is_some() { "heal" } else { "heal --all" };
     let next = format!("atoll testnet {heal} --name {}", testnet.name());
     match format {
-        Format::Json => output::json(&Changed {
+        OutputFormat::Json => output::json(&FaultChangeOutput {
             schema: "atoll.testnet-fault/v1",
             name: testnet.name().to_owned(),
             fault,
             links,
             until_ms: when.and_then(|when| when.until_ms),
             every_ms: when.and_then(|when| when.every_ms),
-            nodes: nodes(told),
+            nodes: nodes(updated),
             next,
         }),
-        Format::Table | Format::Plain => {
+        OutputFormat::Table | OutputFormat::Plain => {
             let count = plan.map_or(String::new(), |_| format!(": {} links", links.len()));
-            eprintln!("  {fault}{count}{}", lasting(when));
-            say_nodes(told);
+            eprintln!("  {fault}{count}{}", describe_schedule(when));
+            print_nodes(updated);
             eprintln!("next: atoll testnet fault ls; {next}");
         }
     }
 }
 
-fn lasting(when: Option<When>) -> String {
-    let Some(When { from_ms, until_ms: Some(until), every_ms }) = when else {
+fn describe_schedule(when: Option<FaultWindow>) -> String {
+    let Some(FaultWindow { from_ms, until_ms: Some(until), every_ms }) = when else {
         return String::new();
     };
-    let lasts = span(until - from_ms);
+    let duration = format_duration(until - from_ms);
     match every_ms {
-        None => format!(", for {lasts}"),
-        Some(every) => format!(", for {lasts} each {}", span(every)),
+        None => format!(", for {duration}"),
+        Some(every) => format!(", for {duration} every {}", format_duration(every)),
     }
 }
 
-/// What was just healed.
-pub fn healed(testnet: &Testnet, told: &[Standing], all: bool, format: Format) {
+/// Prints the result of `testnet heal`.
+pub fn print_healed(testnet: &Testnet, updated: &[NodeFaultList], all: bool, format: OutputFormat) {
     match format {
-        Format::Json => output::json(&Changed {
+        OutputFormat::Json => output::json(&FaultChangeOutput {
             schema: "atoll.testnet-fault/v1",
             name: testnet.name().to_owned(),
             fault: if all { "heal --all" } else { "heal" }.to_owned(),
-            nodes: nodes(told),
+            nodes: nodes(updated),
             next: "atoll testnet fault ls".into(),
-            ..Changed::default()
+            ..FaultChangeOutput::default()
         }),
-        Format::Table | Format::Plain if told.is_empty() => {
+        OutputFormat::Table | OutputFormat::Plain if updated.is_empty() => {
             eprintln!(
                 "  {}",
                 if all {
                     "no link, disk or clock fault was active"
                 } else {
-                    "no link was broken; disks, clocks and certificates: heal --all"
+                    "no link fault was active; use `heal --all` for disk, clock and \
+                         certificate faults"
                 }
             );
         }
-        Format::Table | Format::Plain => {
+        OutputFormat::Table | OutputFormat::Plain => {
             eprintln!("  healed");
-            say_nodes(told);
+            print_nodes(updated);
         }
     }
 }
 
-fn nodes(told: &[Standing]) -> Vec<Node> {
-    let node = |standing: &Standing| Node {
-        node: standing.node.to_string(),
-        takes_effect: takes_effect(standing.place).0,
+fn nodes(updated: &[NodeFaultList]) -> Vec<AffectedNode> {
+    let node = |node_faults: &NodeFaultList| AffectedNode {
+        node: node_faults.node.to_string(),
+        takes_effect: takes_effect(node_faults.delivery).0,
     };
-    told.iter().map(node).collect()
+    updated.iter().map(node).collect()
 }
 
-/// When what a node was told takes effect: for programs, and for people before its name.
-fn takes_effect(place: Place) -> (&'static str, &'static str) {
-    match place {
-        Place::InForce => ("now", "in force on"),
-        Place::FileOfExpired => {
-            ("within a second", "its certificate has expired, it reads its file within a second:")
+/// Returns when a change takes effect on a node: the JSON value, and the text printed before the
+/// node names.
+fn takes_effect(delivery: FaultDelivery) -> (&'static str, &'static str) {
+    match delivery {
+        FaultDelivery::Active => ("now", "active on"),
+        FaultDelivery::FileOfExpired => {
+            ("within a second", "certificate expired, takes effect within a second:")
         }
-        Place::FileOfStopped => ("when started", "not running, takes effect when started:"),
-        Place::FileOfPaused => ("when resumed", "paused, takes effect when resumed:"),
+        FaultDelivery::FileOfStopped => ("when started", "not running, takes effect when started:"),
+        FaultDelivery::FileOfPaused => ("when resumed", "paused, takes effect when resumed:"),
     }
 }
 
-/// Where it is in force, and where it will be.
-fn say_nodes(told: &[Standing]) {
-    for place in [Place::InForce, Place::FileOfExpired, Place::FileOfStopped, Place::FileOfPaused] {
-        let there = told.iter().filter(|standing| standing.place == place);
-        let names: Vec<String> = there.map(|standing| standing.node.to_string()).collect();
+/// Prints the nodes, grouped by when the change takes effect.
+fn print_nodes(updated: &[NodeFaultList]) {
+    for delivery in [
+        FaultDelivery::Active,
+        FaultDelivery::FileOfExpired,
+        FaultDelivery::FileOfStopped,
+        FaultDelivery::FileOfPaused,
+    ] {
+        let matching = updated.iter().filter(|node_faults| node_faults.delivery == delivery);
+        let names: Vec<String> = matching.map(|node_faults| node_faults.node.to_string()).collect();
         if !names.is_empty() {
-            eprintln!("  {} {}", takes_effect(place).1, names.join(", "));
+            eprintln!("  {} {}", takes_effect(delivery).1, names.join(", "));
         }
     }
 }
@@ -310,34 +324,33 @@ mod tests {
 
     use super::*;
 
-    /// What programs read, to the letter.
     #[test]
-    fn documents() {
-        let when = Some(When { from_ms: 5, until_ms: Some(9), every_ms: None });
+    fn json_output_format_is_stable() {
+        let when = Some(FaultWindow { from_ms: 5, until_ms: Some(9), every_ms: None });
         let mut list = FaultList::default();
-        list.links.push(LinkFault { cut: true, when, ..LinkFault::to(NodeId(2), "partition") });
+        list.links.push(LinkFault { cut: true, when, ..LinkFault::new(NodeId(2), "partition") });
         NodeFault::SlowDisk(20).put(&mut list, None);
-        let standing = Standing { node: NodeId(1), list, place: Place::InForce };
+        let node_faults = NodeFaultList { node: NodeId(1), list, delivery: FaultDelivery::Active };
         let listed = [
-            r#"{"from":"n1","to":"n2","fault":"partition","what":"cut","state":"now","since_ms":5,"until_ms":9}"#,
-            r#"{"from":"n1","fault":"disk","what":"slower by 20 ms","state":"now"}"#,
+            r#"{"from":"n1","to":"n2","fault":"partition","details":"cut","state":"now","since_ms":5,"until_ms":9}"#,
+            r#"{"from":"n1","fault":"disk","details":"slower by 20 ms","state":"now"}"#,
         ];
-        let lines = lines(&standing, 7);
+        let lines = lines(&node_faults, 7);
         let lines: Vec<_> = lines.iter().map(|line| serde_json::to_string(line).unwrap()).collect();
         assert_eq!(lines, listed);
-        let changed = Changed {
+        let changed = FaultChangeOutput {
             schema: "s",
             name: "dev".into(),
             fault: "isolate".into(),
-            links: vec![Link { from: "n1".into(), to: "n2".into(), what: "cut".into() }],
+            links: vec![AffectedLink { from: "n1".into(), to: "n2".into(), details: "cut".into() }],
             until_ms: Some(9),
-            nodes: nodes(&[standing]),
+            nodes: nodes(&[node_faults]),
             next: "heal".into(),
-            ..Changed::default()
+            ..FaultChangeOutput::default()
         };
         assert_eq!(
             serde_json::to_string(&changed).unwrap(),
-            r#"{"schema":"s","name":"dev","fault":"isolate","links":[{"from":"n1","to":"n2","what":"cut"}],"until_ms":9,"nodes":[{"node":"n1","takes_effect":"now"}],"next":"heal"}"#
+            r#"{"schema":"s","name":"dev","fault":"isolate","links":[{"from":"n1","to":"n2","details":"cut"}],"until_ms":9,"nodes":[{"node":"n1","takes_effect":"now"}],"next":"heal"}"#
         );
     }
 }

@@ -1,119 +1,121 @@
-//! What came of a torture, as a table and as a document.
+//! Prints the results of a torture run as text or JSON.
 
 use std::collections::BTreeMap;
 
-use atoll_check::{Promise, Verdict, Window};
+use atoll_check::{CheckResult, Property, ViolationContext};
 use atoll_client::NodeId;
-use atoll_testnet::Settled;
+use atoll_testnet::FinalState;
 use serde::Serialize;
 
-use super::{Ground, Ran};
+use super::{TortureEnvironment, TortureRun};
 use crate::{
     exit::Exit,
-    output::{self, Format, object},
-    testnet::judge::verdict::{Judged, row, window_document},
+    output::{self, OutputFormat, object},
+    testnet::check::verdict::{CheckReport, row, window_document},
 };
 
-/// Everything there is to say.
-pub struct Report<'a> {
-    pub ground: &'a Ground,
-    pub ran: &'a Ran,
-    pub settled: &'a Settled,
-    pub verdict: &'a Verdict,
-    pub window: Option<&'a Window>,
-    /// Who has lost something without a reason.
-    pub unfounded: &'a [NodeId],
+/// The complete results of a torture run.
+pub struct TortureSummary<'a> {
+    pub environment: &'a TortureEnvironment,
+    pub run_result: &'a TortureRun,
+    pub settled: &'a FinalState,
+    pub verdict: &'a CheckResult,
+    pub window: Option<&'a ViolationContext>,
+    /// Nodes that reported data loss although no fault deleted data.
+    pub unexpected_losses: &'a [NodeId],
 }
 
-impl Report<'_> {
-    /// How the program ends; nothing: well.
+impl TortureSummary<'_> {
+    /// Returns the failure exit code, or `None` on success.
     pub fn exit(&self) -> Option<Exit> {
         if !self.verdict.is_clean() {
             Some(Exit::Violated)
-        } else if !self.ran.ended.is_empty() || !self.unfounded.is_empty() {
+        } else if !self.run_result.ended.is_empty() || !self.unexpected_losses.is_empty() {
             Some(Exit::Other)
         } else {
             None
         }
     }
 
-    /// On stdout.
-    pub fn print(&self, format: Format) {
+    /// Prints the report to stdout.
+    pub fn print(&self, format: OutputFormat) {
         match format {
-            Format::Json => output::json(&self.document()),
-            Format::Plain => {
+            OutputFormat::Json => output::json(&self.document()),
+            OutputFormat::Plain => {
                 for violation in &self.verdict.violations {
                     println!("{violation}");
                 }
             }
-            Format::Table => self.table(),
+            OutputFormat::Table => self.table(),
         }
     }
 
     fn document(&self) -> impl Serialize {
-        let Report { ground, ran, settled, verdict, window, unfounded } = self;
-        let ended = ran.ended.iter().map(|ended| {
+        let TortureSummary { environment, run_result, settled, verdict, window, unexpected_losses } =
+            self;
+        let ended = run_result.ended.iter().map(|ended| {
             object! {
                 node: ended.node.to_string(),
                 last_lines: &ended.last_lines,
             }
         });
-        let faults = ran.faults.iter().map(|(kind, count)| (kind.word(), *count));
+        let faults = run_result.faults.iter().map(|(kind, count)| (kind.as_str(), *count));
         object! {
             schema: "atoll.torture/v1",
-            seed: ground.seed,
+            seed: environment.seed,
             clean: self.exit().is_none(),
-            interrupted: ran.interrupted,
-            length_ms: u64::try_from(ran.length.as_millis()).unwrap_or(u64::MAX),
-            testnet: ground.testnet.name(),
-            history: &ground.history,
+            interrupted: run_result.interrupted,
+            length_ms: u64::try_from(run_result.length.as_millis()).unwrap_or(u64::MAX),
+            testnet: environment.testnet.name(),
+            history: &environment.history,
             faults: faults.collect::<BTreeMap<_, _>>(),
-            // acknowledged writes that are gone
+            // Acknowledged writes that were lost.
             lost: self.lost(),
-            // reads of registers that showed all that had been acknowledged, and those that did not
-            fresh: ran.load.fresh,
-            stale: ran.load.stale,
-            // failed operations, by the error's word
-            errors: &ran.load.errors,
-            ended_by_themselves: ended.collect::<Vec<_>>(),
-            unfounded_losses: unfounded.iter().map(NodeId::to_string).collect::<Vec<_>>(),
+            // Register reads that did and did not reflect all acknowledged writes.
+            fresh: run_result.load.fresh,
+            stale: run_result.load.stale,
+            // Failed operations by error code.
+            errors: &run_result.load.errors,
+            unexpected_exits: ended.collect::<Vec<_>>(),
+            unexpected_losses: unexpected_losses.iter().map(NodeId::to_string).collect::<Vec<_>>(),
             settled_after_ms: u64::try_from(settled.after.as_millis()).unwrap_or(u64::MAX),
-            ?not_settled: settled.not_yet.as_deref(),
+            ?not_settled: settled.pending_reason.as_deref(),
             verdict,
             ?window: window.map(window_document),
         }
     }
 
     fn table(&self) {
-        let Report { ground, ran, settled, verdict, window, unfounded } = self;
+        let TortureSummary { environment, run_result, settled, verdict, window, unexpected_losses } =
+            self;
         println!();
-        row("seed", format!("{}, for {:.1} s", ground.seed, ran.length.as_secs_f64()));
-        let errors = ran.load.errors.iter().map(|(word, count)| format!("{count} {word}"));
+        row("seed", format!("{}, for {:.1} s", environment.seed, run_result.length.as_secs_f64()));
+        let errors = run_result.load.errors.iter().map(|(label, count)| format!("{count} {label}"));
         row("errors", or_none(errors));
-        let (fresh, stale) = (ran.load.fresh, ran.load.stale);
+        let (fresh, stale) = (run_result.load.fresh, run_result.load.stale);
         row("staleness", format!("{stale} of {} reads of registers were stale", fresh + stale));
         row("lost", self.lost().to_string());
-        for ended in &ran.ended {
+        for ended in &run_result.ended {
             row(
-                "ended",
-                format!("\x1b[1;31m{} ended by itself\x1b[0m; its last words:", ended.node),
+                "crashed",
+                format!("\x1b[1;31m{} exited unexpectedly\x1b[0m; its last log lines:", ended.node),
             );
             ended.last_lines.iter().for_each(|line| println!("  | {line}"));
         }
-        for node in *unfounded {
-            let what = "says that it has lost data though nobody took its disk";
-            row("forgot", format!("\x1b[1;31m{node} {what}\x1b[0m"));
+        for node in *unexpected_losses {
+            let message = "reported data loss although its disk was not wiped";
+            row("data loss", format!("\x1b[1;31m{node} {message}\x1b[0m"));
         }
-        let (history, settled) = (&ground.history, Some(*settled));
-        Judged { history, settled, verdict, window: *window }.table();
+        let (history, settled) = (&environment.history, Some(*settled));
+        CheckReport { history, settled, verdict, window: *window }.table();
         println!("\nthe history is in {}", history.display());
         if self.exit().is_some() {
-            println!("the seed was {}", ground.seed);
+            println!("the seed was {}", environment.seed);
         }
     }
 
     fn lost(&self) -> u64 {
-        self.verdict.broken.get(&Promise::NothingLost).copied().unwrap_or(0)
+        self.verdict.violation_counts.get(&Property::NoLostWrites).copied().unwrap_or(0)
     }
 }
 

@@ -1,17 +1,11 @@
-//! The scene on a screen of any size.
+//! Lays out a scene on a screen of any size.
 //!
-//! ```text
-//!   testnet dev   healthy
-//!      ▄▄▄▄        partitions: how many are whole …
-//!    █      █      who hears whom: a row for each node
-//!      ▀▀▀▀
-//!   NODE STATE … one line for each node
-//!   reads, writes, hints, staleness
-//!   what came of the last key
-//!   keys
-//! ```
-//! The table gets the lines it needs, the ring what is left. Where there are more nodes than lines, those around the selected
-//! one are shown. Without colours ([`Ink::Letters`]) the same picture is drawn with digits and signs.
+//! From top to bottom: the title; the ring, with partition health and the link matrix beside it;
+//! the node table; request rates; the result of the last action; and the key help.
+//!
+//! The table gets the lines it needs and the ring gets the rest. If not all nodes fit, those around
+//! the selected node are shown. [`RenderMode::Monochrome`] uses digits and symbols instead of
+//! colors.
 
 use std::time::Duration;
 
@@ -24,30 +18,30 @@ use ratatui::{
 
 use super::{
     keys::HELP,
-    pace::Kind,
-    ring::{Health, Pixel, Ring},
-    scene::{Link, Load, Scene},
+    rates::OperationRate,
+    ring::{PartitionHealth, Pixel, RingDiagram},
+    scene::{ClusterLoad, DashboardScene, LinkDisplay},
 };
-use crate::testnet::status::Tone;
+use crate::testnet::status::StatusColor;
 
 mod table;
 
-/// What there is to draw with.
+/// The rendering mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ink {
-    /// Colours, and half blocks as pixels.
+pub enum RenderMode {
+    /// Colors, with half blocks as pixels.
     Colours,
-    /// `NO_COLOR`: letters, bold and dim.
-    Letters,
+    /// `NO_COLOR`: characters with bold and dim attributes only.
+    Monochrome,
 }
 
-/// Draws all of it.
-pub fn draw(buffer: &mut Buffer, scene: &Scene, ink: Ink) {
+/// Draws the scene into the buffer.
+pub fn draw(buffer: &mut Buffer, scene: &DashboardScene, mode: RenderMode) {
     let all = buffer.area;
-    let mut page = Page { buffer, ink };
+    let mut canvas = Canvas { buffer, mode };
     if all.width < WIDTH_MIN || all.height < HEIGHT_MIN {
-        let words = format!("{WIDTH_MIN} columns and {HEIGHT_MIN} lines are needed; q quits");
-        page.text(all, 0, &words, Style::new());
+        let message = format!("{WIDTH_MIN} columns and {HEIGHT_MIN} lines are needed; q quits");
+        canvas.text(all, 0, &message, Style::new());
         return;
     }
     let lines = |from: u16, count: u16| Rect { y: all.y + from, height: count, ..all };
@@ -55,76 +49,77 @@ pub fn draw(buffer: &mut Buffer, scene: &Scene, ink: Ink) {
     let spare = all.height - TITLE - LOAD - BOTTOM;
     let table = (nodes + 1).min(spare - TOP_MIN);
     let top = (spare - table).min((all.width - PANEL_MIN) / 2);
-    page.title(lines(0, TITLE), scene);
-    page.top(lines(TITLE, top), scene);
-    page.nodes(lines(TITLE + top, table), scene);
-    page.load(lines(TITLE + top + table, LOAD), &scene.load);
-    page.bottom(lines(all.height - BOTTOM, BOTTOM), scene);
+    canvas.title(lines(0, TITLE), scene);
+    canvas.top(lines(TITLE, top), scene);
+    canvas.nodes(lines(TITLE + top, table), scene);
+    canvas.load(lines(TITLE + top + table, LOAD), &scene.load);
+    canvas.bottom(lines(all.height - BOTTOM, BOTTOM), scene);
 }
 
-/// Less than this shows nothing that could be read.
+/// The minimum readable screen size.
 const WIDTH_MIN: u16 = 72;
 const HEIGHT_MIN: u16 = 20;
 
-/// Lines of each part, and the least of the parts that share.
+/// Heights of the fixed sections, and the minimum height of the top section, in lines.
 const TITLE: u16 = 1;
 const LOAD: u16 = 4;
 const BOTTOM: u16 = 2;
 const TOP_MIN: u16 = 9;
 
-/// Columns beside the ring.
+/// Minimum width of the panel beside the ring.
 const PANEL_MIN: u16 = 54;
 
-/// Where it is drawn, and with what.
-struct Page<'a> {
+/// The buffer to draw into and the rendering mode.
+struct Canvas<'a> {
     buffer: &'a mut Buffer,
-    ink: Ink,
+    mode: RenderMode,
 }
 
-impl Page<'_> {
-    /// A text at this column of the first line of an area, cut at the area's end; the column behind it.
+impl Canvas<'_> {
+    /// Draws text at `column` of the area's first line, clipped to the area. Returns the column
+    /// after the text.
     fn text(&mut self, area: Rect, column: u16, text: &str, style: Style) -> u16 {
         let area = area.intersection(self.buffer.area);
         if area.is_empty() || column >= area.width {
             return column;
         }
-        let room = usize::from(area.width - column);
-        let (end, _) = self.buffer.set_stringn(area.x + column, area.y, text, room, style);
+        let available = usize::from(area.width - column);
+        let (end, _) = self.buffer.set_stringn(area.x + column, area.y, text, available, style);
         end - area.x
     }
 
-    /// Texts one after the other.
+    /// Draws several texts consecutively.
     fn texts<'t>(&mut self, area: Rect, texts: impl IntoIterator<Item = (&'t str, Style)>) {
         texts.into_iter().fold(0, |column, (text, style)| self.text(area, column, text, style));
     }
 
-    fn toned(&self, tone: Tone) -> Style {
-        let colour = match tone {
-            Tone::Good => Color::Green,
-            Tone::Fair => Color::Yellow,
-            Tone::Bad => Color::Red,
-            Tone::Quiet => return Style::new().add_modifier(Modifier::DIM),
+    fn status_style(&self, color: StatusColor) -> Style {
+        let colour = match color {
+            StatusColor::Good => Color::Green,
+            StatusColor::Warning => Color::Yellow,
+            StatusColor::Bad => Color::Red,
+            StatusColor::Inactive => return Style::new().add_modifier(Modifier::DIM),
         };
-        self.inked(colour)
+        self.color_style(colour)
     }
 
-    fn inked(&self, colour: Color) -> Style {
-        match self.ink {
-            Ink::Colours => Style::new().fg(colour),
-            Ink::Letters => Style::new(),
+    fn color_style(&self, colour: Color) -> Style {
+        match self.mode {
+            RenderMode::Colours => Style::new().fg(colour),
+            RenderMode::Monochrome => Style::new(),
         }
     }
 
-    fn title(&mut self, area: Rect, scene: &Scene) {
+    fn title(&mut self, area: Rect, scene: &DashboardScene) {
         let bold = Style::new().add_modifier(Modifier::BOLD);
-        let (mood, tone) = &scene.mood;
+        let (overall_health, color) = &scene.overall_health;
         let name = format!(" testnet {}   ", scene.name);
-        let style = self.toned(*tone).add_modifier(Modifier::BOLD);
-        self.texts(area, [(name.as_str(), bold), (mood.as_str(), style)]);
+        let style = self.status_style(*color).add_modifier(Modifier::BOLD);
+        self.texts(area, [(name.as_str(), bold), (overall_health.as_str(), style)]);
     }
 
-    /// The ring on the left, beside it what can be said of it and of the links.
-    fn top(&mut self, area: Rect, scene: &Scene) {
+    /// Draws the ring on the left, and partition health and the link matrix on the right.
+    fn top(&mut self, area: Rect, scene: &DashboardScene) {
         let rows = area.height - 1; // a line is left free below
         let width = rows * 2;
         let ring = Rect { x: area.x + 1, width, height: rows, ..area };
@@ -132,7 +127,7 @@ impl Page<'_> {
         let panel = Rect { x: area.x + panel, width: area.width - panel, height: rows, ..area };
         match &scene.ring {
             None => {
-                self.text(panel, 0, "no node has told of the ring yet", Style::new());
+                self.text(panel, 0, "waiting for a ring view from a node", Style::new());
             }
             Some(partitions) => {
                 self.ring(ring, partitions);
@@ -143,7 +138,7 @@ impl Page<'_> {
         self.links(links, scene);
     }
 
-    fn ring(&mut self, area: Rect, ring: &Ring) {
+    fn ring(&mut self, area: Rect, ring: &RingDiagram) {
         let size = 2.0 / f64::from(area.width);
         let middle = |number: u16| (f64::from(number) + 0.5) * size - 1.0;
         for row in 0..area.height {
@@ -152,8 +147,8 @@ impl Page<'_> {
                 let Some(cell) = self.buffer.cell_mut((area.x + column, area.y + row)) else {
                     continue;
                 };
-                match self.ink {
-                    Ink::Colours => {
+                match self.mode {
+                    RenderMode::Colours => {
                         let half = |y: u16| ring.pixel(x, middle(y), size).map(pixel_colour);
                         let (upper, lower) = (half(row * 2), half(row * 2 + 1));
                         match (upper, lower) {
@@ -165,7 +160,7 @@ impl Page<'_> {
                             (None, None) => continue,
                         };
                     }
-                    Ink::Letters => {
+                    RenderMode::Monochrome => {
                         let y = (f64::from(row) + 0.5) * size * 2.0 - 1.0;
                         // a cell is two pixels high
                         if let Some(pixel) = ring.pixel(x, y, size * 2.0) {
@@ -175,39 +170,39 @@ impl Page<'_> {
                 }
             }
         }
-        let words = [ring.slices.len().to_string(), format!("× {}", ring.copies)];
-        for (line, word) in (0..).zip(&words) {
+        let labels = [ring.slices.len().to_string(), format!("× {}", ring.copies)];
+        for (line, label) in (0..).zip(&labels) {
             let y = area.y + (area.height - 1) / 2 + line;
             let indent =
-                area.width.saturating_sub(u16::try_from(word.chars().count()).unwrap_or(0)) / 2;
-            self.text(Rect { y, height: 1, ..area }, indent, word, Style::new());
+                area.width.saturating_sub(u16::try_from(label.chars().count()).unwrap_or(0)) / 2;
+            self.text(Rect { y, height: 1, ..area }, indent, label, Style::new());
         }
     }
 
-    /// How many partitions are how.
-    fn health(&mut self, area: Rect, ring: &Ring, epoch: Option<u64>) {
+    /// Draws the number of partitions in each health state.
+    fn health(&mut self, area: Rect, ring: &RingDiagram, epoch: Option<u64>) {
         let epoch = epoch.map_or(String::new(), |epoch| format!(", epoch {epoch}"));
         let bold = Style::new().add_modifier(Modifier::BOLD);
         self.texts(area, [("partitions", bold), (epoch.as_str(), Style::new())]);
         let second = Rect { y: area.y + 1, ..area };
         let mut column = 0;
-        for health in Health::ALL {
+        for health in PartitionHealth::ALL {
             let count = ring.count(health);
-            let sign = match self.ink {
-                Ink::Colours => '■',
-                Ink::Letters => health_letter(health),
+            let sign = match self.mode {
+                RenderMode::Colours => '■',
+                RenderMode::Monochrome => health_letter(health),
             };
             let style = match count {
-                0 => self.toned(Tone::Quiet),
-                _ => self.inked(health_colour(health)),
+                0 => self.status_style(StatusColor::Inactive),
+                _ => self.color_style(health_colour(health)),
             };
-            let words = format!("{sign} {} {count}  ", health.word());
-            column = self.text(second, column, &words, style);
+            let label = format!("{sign} {} {count}  ", health.as_str());
+            column = self.text(second, column, &label, style);
         }
     }
 
-    /// Who hears whom.
-    fn links(&mut self, area: Rect, scene: &Scene) {
+    /// Draws the matrix of round-trip times between nodes.
+    fn links(&mut self, area: Rect, scene: &DashboardScene) {
         let nodes = scene.nodes.len();
         let bold = Style::new().add_modifier(Modifier::BOLD);
         let fits = usize::from(area.width.saturating_sub(NAME) / (CELL + 1)) >= nodes;
@@ -221,110 +216,109 @@ impl Page<'_> {
         };
         self.texts(
             area,
-            [
-                ("who hears whom", bold),
-                (", round trip in ms", Style::new()),
-                (some.as_str(), Style::new()),
-            ],
+            [("links", bold), (", round trip in ms", Style::new()), (some.as_str(), Style::new())],
         );
         let line = |number: usize| {
             let number = u16::try_from(number).unwrap_or(u16::MAX);
             Rect { y: area.y.saturating_add(number), height: 1, ..area }
         };
-        let place =
+        let column_x =
             |number: usize| NAME + u16::try_from(number).unwrap_or(u16::MAX).saturating_mul(cell);
         for (number, index) in columns.clone().enumerate() {
             let node = scene.nodes[index].id;
-            let style = self.inked(node_colour(node));
+            let style = self.color_style(node_colour(node));
             let name = format!("{:>width$}", node.to_string(), width = usize::from(CELL - 1));
-            self.text(line(1), place(number), &name, style);
+            self.text(line(1), column_x(number), &name, style);
         }
         for (number, index) in rows.enumerate() {
             let node = scene.nodes[index].id;
-            let style = self.inked(node_colour(node));
+            let style = self.color_style(node_colour(node));
             self.text(line(number + 2), 0, &node.to_string(), style);
             for (column, other) in columns.clone().enumerate() {
-                let (word, style) = self.link(scene.links[index][other]);
-                let word = format!("{word:>width$}", width = usize::from(CELL - 1));
-                self.text(line(number + 2), place(column), &word, style);
+                let (label, style) = self.link(scene.links[index][other]);
+                let label = format!("{label:>width$}", width = usize::from(CELL - 1));
+                self.text(line(number + 2), column_x(column), &label, style);
             }
         }
     }
 
-    fn link(&self, link: Link) -> (String, Style) {
+    fn link(&self, link: LinkDisplay) -> (String, Style) {
         match link {
-            Link::Itself => ("·".into(), self.toned(Tone::Quiet)),
-            Link::Away => ("-".into(), self.toned(Tone::Quiet)),
-            Link::Cut => ("cut".into(), self.toned(Tone::Bad).add_modifier(Modifier::BOLD)),
-            Link::Heard { micros, slowly } => {
-                let tone = if slowly { Tone::Fair } else { Tone::Good };
-                (short_ms(micros), self.toned(tone))
+            LinkDisplay::Itself => ("·".into(), self.status_style(StatusColor::Inactive)),
+            LinkDisplay::Unknown => ("-".into(), self.status_style(StatusColor::Inactive)),
+            LinkDisplay::Cut => {
+                ("cut".into(), self.status_style(StatusColor::Bad).add_modifier(Modifier::BOLD))
+            }
+            LinkDisplay::Connected { micros, is_slow: slowly } => {
+                let color = if slowly { StatusColor::Warning } else { StatusColor::Good };
+                (short_ms(micros), self.status_style(color))
             }
         }
     }
 
-    fn load(&mut self, area: Rect, load: &Load) {
+    fn load(&mut self, area: Rect, load: &ClusterLoad) {
         let line = |number: u16| Rect { y: area.y + 1 + number, height: 1, ..area };
-        self.kind(line(0), "gets", &load.pace.reads, &load.reads);
-        self.kind(line(1), "puts", &load.pace.writes, &load.writes);
-        let quiet_if = |none: bool, tone: Tone| if none { Tone::Quiet } else { tone };
+        self.kind(line(0), "gets", &load.rates.reads, &load.reads);
+        self.kind(line(1), "puts", &load.rates.writes, &load.writes);
+        let quiet_if =
+            |none: bool, color: StatusColor| if none { StatusColor::Inactive } else { color };
         let share = load
-            .pace
+            .rates
             .behind_share()
             .map_or(String::new(), |share| format!(" ({:.1} %)", share * 100.0));
         let parts = [
-            (format!(" hints {:<6} ", load.hints), quiet_if(load.hints == 0, Tone::Fair)),
+            (format!(" hints {:<6} ", load.hints), quiet_if(load.hints == 0, StatusColor::Warning)),
             (
-                format!("unmet {}/s   ", rate(load.pace.unmet)),
-                quiet_if(load.pace.unmet == 0.0, Tone::Bad),
+                format!("unmet {}/s   ", rate(load.rates.unmet)),
+                quiet_if(load.rates.unmet == 0.0, StatusColor::Bad),
             ),
             (
-                format!("gets that met an owner behind {}/s{share}", rate(load.pace.behind)),
-                quiet_if(load.pace.behind == 0.0, Tone::Fair),
+                format!("gets with a stale replica {}/s{share}", rate(load.rates.behind)),
+                quiet_if(load.rates.behind == 0.0, StatusColor::Warning),
             ),
         ];
         let mut column = 0;
-        for (words, tone) in &parts {
-            column = self.text(line(2), column, words, self.toned(*tone));
+        for (label, color) in &parts {
+            column = self.text(line(2), column, label, self.status_style(*color));
         }
     }
 
-    fn kind(&mut self, area: Rect, name: &str, kind: &Kind, course: &[f64]) {
-        let quantile = |so_many| kind.times.all_but_one_in(so_many).map_or("-".into(), time);
-        let words = format!(
+    fn kind(&mut self, area: Rect, name: &str, kind: &OperationRate, series: &[f64]) {
+        let quantile = |one_in| kind.times.tail_quantile(one_in).map_or("-".into(), time);
+        let label = format!(
             " {name} {:>7}/s   p50 {:<8} p99 {:<8} ",
             rate(kind.rate),
             quantile(2),
             quantile(100)
         );
-        let column = self.text(area, 0, &words, Style::new());
-        let room = usize::from(area.width.saturating_sub(column + 1));
-        self.text(area, column, &spark(course, room), self.inked(Color::Cyan));
+        let column = self.text(area, 0, &label, Style::new());
+        let available = usize::from(area.width.saturating_sub(column + 1));
+        self.text(area, column, &spark(series, available), self.color_style(Color::Cyan));
     }
 
-    fn bottom(&mut self, area: Rect, scene: &Scene) {
-        if let Some((message, tone)) = &scene.message {
-            self.text(area, 1, message, self.toned(*tone));
+    fn bottom(&mut self, area: Rect, scene: &DashboardScene) {
+        if let Some((message, color)) = &scene.message {
+            self.text(area, 1, message, self.status_style(*color));
         }
         let last = Rect { y: area.y + 1, height: 1, ..area };
-        self.text(last, 1, HELP, self.toned(Tone::Quiet));
+        self.text(last, 1, HELP, self.status_style(StatusColor::Inactive));
     }
 }
 
-/// Columns of a node's name before its row of links.
+/// Width of the node name before each row of the link matrix.
 const NAME: u16 = 5;
 
-/// Least columns of a link, a blank included.
+/// Minimum width of a link matrix cell, including one space.
 const CELL: u16 = 4;
 
-/// Which of so many fit, with this one among them.
-fn window(count: usize, room: usize, selected: usize) -> std::ops::Range<usize> {
-    let room = room.min(count);
-    let first = selected.saturating_sub(room / 2).min(count - room);
-    first..first + room
+/// Returns the range of at most `available` of `count` items that contains `selected`.
+fn window(count: usize, available: usize, selected: usize) -> std::ops::Range<usize> {
+    let available = available.min(count);
+    let first = selected.saturating_sub(available / 2).min(count - available);
+    first..first + available
 }
 
-/// A time as people compare it.
+/// Formats a duration in milliseconds or seconds.
 fn time(time: Duration) -> String {
     let millis = time.as_secs_f64() * 1000.0;
     match millis {
@@ -334,7 +328,7 @@ fn time(time: Duration) -> String {
     }
 }
 
-/// Milliseconds in three characters.
+/// Formats microseconds as milliseconds in at most three characters.
 fn short_ms(micros: u32) -> String {
     match micros {
         0 => "ok".into(),
@@ -352,55 +346,55 @@ fn rate(per_second: f64) -> String {
     }
 }
 
-/// The course of a number as a line of blocks, the latest on the right, the highest as high as a line.
-fn spark(course: &[f64], room: usize) -> String {
+/// Renders the most recent values as a sparkline that is scaled to their maximum.
+fn spark(series: &[f64], available: usize) -> String {
     const BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-    let course = &course[course.len().saturating_sub(room)..];
-    let highest = course.iter().copied().fold(0.0, f64::max);
+    let series = &series[series.len().saturating_sub(available)..];
+    let highest = series.iter().copied().fold(0.0, f64::max);
     let block = |number: &f64| match highest {
         0.0 => BLOCKS[0],
         _ => BLOCKS[((number / highest * 7.0).round() as usize).min(7)],
     };
-    course.iter().map(block).collect()
+    series.iter().map(block).collect()
 }
 
 fn pixel_colour(pixel: Pixel) -> Color {
     match pixel {
-        Pixel::Health(health) => health_colour(health),
-        Pixel::Owner(owner) if owner.within_reach => node_colour(owner.node),
-        Pixel::Owner(_) => Color::Indexed(237), // all but black
+        Pixel::PartitionHealth(health) => health_colour(health),
+        Pixel::SliceOwner(owner) if owner.reachable => node_colour(owner.node),
+        Pixel::SliceOwner(_) => Color::Indexed(237), // nearly black
     }
 }
 
 fn pixel_letter(pixel: Pixel) -> char {
     match pixel {
-        Pixel::Health(health) => health_letter(health),
-        Pixel::Owner(owner) if owner.within_reach => {
+        Pixel::PartitionHealth(health) => health_letter(health),
+        Pixel::SliceOwner(owner) if owner.reachable => {
             char::from_digit(owner.node.0 % 36, 36).unwrap_or('?')
         }
-        Pixel::Owner(_) => ' ',
+        Pixel::SliceOwner(_) => ' ',
     }
 }
 
-fn health_colour(health: Health) -> Color {
+fn health_colour(health: PartitionHealth) -> Color {
     match health {
-        Health::Whole => Color::Green,
-        Health::Short => Color::Yellow,
-        Health::Minority => Color::Red,
-        Health::Lost => Color::White,
+        PartitionHealth::Full => Color::Green,
+        PartitionHealth::Partial => Color::Yellow,
+        PartitionHealth::Minority => Color::Red,
+        PartitionHealth::Lost => Color::White,
     }
 }
 
-fn health_letter(health: Health) -> char {
+fn health_letter(health: PartitionHealth) -> char {
     match health {
-        Health::Whole => '·',
-        Health::Short => '-',
-        Health::Minority => '=',
-        Health::Lost => '!',
+        PartitionHealth::Full => '·',
+        PartitionHealth::Partial => '-',
+        PartitionHealth::Minority => '=',
+        PartitionHealth::Lost => '!',
     }
 }
 
-/// Colours of nodes, far from those that say how things are; the thirteenth node has the first one's.
+/// Returns a node's color. The twelve colors repeat and are distinct from the status colors.
 fn node_colour(node: NodeId) -> Color {
     const COLOURS: [u8; 12] = [33, 80, 141, 173, 109, 218, 66, 153, 137, 183, 37, 250];
     Color::Indexed(COLOURS[node.0.wrapping_sub(1) as usize % COLOURS.len()])

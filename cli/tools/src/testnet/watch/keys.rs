@@ -1,54 +1,54 @@
-//! What keys mean.
+//! Maps key presses to dashboard actions.
 
 use crossterm::event::{Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
-/// What whoever types wants.
+/// The meaning of a terminal event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
-    /// Another node: so many further down.
-    Select(Step),
-    /// Something with the selected node.
-    Do(Deed),
-    /// To leave, content.
-    Leave,
-    /// To leave at once.
+pub enum KeyAction {
+    /// Move the selection.
+    Select(SelectionMove),
+    /// Run an action on the selected node.
+    Do(NodeAction),
+    /// Exit successfully.
+    Quit,
+    /// Exit as interrupted (Ctrl-C).
     Interrupt,
-    /// To see it again: the terminal has another size.
+    /// Redraw after a resize.
     Redraw,
 }
 
-/// To which node.
+/// A movement of the selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum SelectionMove {
     Up,
     Down,
     First,
     Last,
-    /// The one with this place, counted from 1.
+    /// Select the node at this 1-based position.
     Number(usize),
 }
 
-/// What can be done with a node.
+/// An action on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
-    /// End it, as a power cut would.
+pub enum NodeAction {
+    /// Send SIGKILL.
     Kill,
-    /// Freeze it, or let it go on.
+    /// Pause the node, or resume it if it is paused.
     Pause,
-    /// Cut it off from all others.
+    /// Isolate the node from all other nodes.
     Cut,
-    /// Undo all of that.
+    /// Start or resume the node and restore its links.
     Heal,
 }
 
-/// What the last line says of it.
+/// The key help on the last line.
 pub const HELP: &str = "↑↓ 1-9 node   k kill   p pause   c cut off   h heal   q quit";
 
-/// What an event of the terminal means, if anything.
-pub fn wish(event: &Event) -> Option<Wish> {
+/// Returns the action for a terminal event, if there is one.
+pub fn action_for_event(event: &Event) -> Option<KeyAction> {
     match event {
-        Event::Key(key) if key.kind != KeyEventKind::Release => of_key(*key),
-        Event::Resize(..) => Some(Wish::Redraw),
+        Event::Key(key) if key.kind != KeyEventKind::Release => from_key(*key),
+        Event::Resize(..) => Some(KeyAction::Redraw),
         Event::Key(_)
         | Event::Mouse(_)
         | Event::FocusGained
@@ -57,43 +57,43 @@ pub fn wish(event: &Event) -> Option<Wish> {
     }
 }
 
-fn of_key(key: KeyEvent) -> Option<Wish> {
-    let held = key.modifiers - KeyModifiers::SHIFT;
-    if held == KeyModifiers::CONTROL && key.code == KeyCode::Char('c') {
-        return Some(Wish::Interrupt);
+fn from_key(key: KeyEvent) -> Option<KeyAction> {
+    let modifiers = key.modifiers - KeyModifiers::SHIFT;
+    if modifiers == KeyModifiers::CONTROL && key.code == KeyCode::Char('c') {
+        return Some(KeyAction::Interrupt);
     }
-    if !held.is_empty() {
+    if !modifiers.is_empty() {
         return None;
     }
-    let wish = match key.code {
-        KeyCode::Up | KeyCode::BackTab => Wish::Select(Step::Up),
-        KeyCode::Down | KeyCode::Tab => Wish::Select(Step::Down),
-        KeyCode::Home => Wish::Select(Step::First),
-        KeyCode::End => Wish::Select(Step::Last),
-        KeyCode::Char(digit @ '1'..='9') => {
-            Wish::Select(Step::Number(digit.to_digit(10).map_or(1, |digit| digit as usize)))
-        }
-        KeyCode::Char('k') => Wish::Do(Deed::Kill),
-        KeyCode::Char('p') => Wish::Do(Deed::Pause),
-        KeyCode::Char('c') => Wish::Do(Deed::Cut),
-        KeyCode::Char('h') => Wish::Do(Deed::Heal),
-        KeyCode::Char('q') | KeyCode::Esc => Wish::Leave,
+    let key_action = match key.code {
+        KeyCode::Up | KeyCode::BackTab => KeyAction::Select(SelectionMove::Up),
+        KeyCode::Down | KeyCode::Tab => KeyAction::Select(SelectionMove::Down),
+        KeyCode::Home => KeyAction::Select(SelectionMove::First),
+        KeyCode::End => KeyAction::Select(SelectionMove::Last),
+        KeyCode::Char(digit @ '1'..='9') => KeyAction::Select(SelectionMove::Number(
+            digit.to_digit(10).map_or(1, |digit| digit as usize),
+        )),
+        KeyCode::Char('k') => KeyAction::Do(NodeAction::Kill),
+        KeyCode::Char('p') => KeyAction::Do(NodeAction::Pause),
+        KeyCode::Char('c') => KeyAction::Do(NodeAction::Cut),
+        KeyCode::Char('h') => KeyAction::Do(NodeAction::Heal),
+        KeyCode::Char('q') | KeyCode::Esc => KeyAction::Quit,
         _ => return None,
     };
-    Some(wish)
+    Some(key_action)
 }
 
-impl Step {
-    /// The place it leads to from another, among so many; both from 0. At the ends it stays.
-    pub fn from(self, index: usize, count: usize) -> usize {
+impl SelectionMove {
+    /// Returns the new 0-based index in a list of `count` items. Does not wrap around.
+    pub fn apply(self, index: usize, count: usize) -> usize {
         let last = count.saturating_sub(1);
         match self {
-            Step::Up => index.saturating_sub(1),
-            Step::Down => (index + 1).min(last),
-            Step::First => 0,
-            Step::Last => last,
-            Step::Number(number) if number <= count => number - 1,
-            Step::Number(_) => index,
+            SelectionMove::Up => index.saturating_sub(1),
+            SelectionMove::Down => (index + 1).min(last),
+            SelectionMove::First => 0,
+            SelectionMove::Last => last,
+            SelectionMove::Number(number) if number <= count => number - 1,
+            SelectionMove::Number(_) => index,
         }
     }
 }
@@ -102,35 +102,43 @@ impl Step {
 mod tests {
     use super::*;
 
-    fn press(code: KeyCode, modifiers: KeyModifiers) -> Option<Wish> {
-        wish(&Event::Key(KeyEvent::new(code, modifiers)))
+    fn press(code: KeyCode, modifiers: KeyModifiers) -> Option<KeyAction> {
+        action_for_event(&Event::Key(KeyEvent::new(code, modifiers)))
     }
 
-    /// Ctrl-C leaves and `c` cuts; a letter held with Ctrl or Alt kills nobody, and neither does letting go of one.
+    /// Ctrl-C interrupts, while `c` alone isolates a node.
     #[test]
-    fn letters_and_modifiers() {
+    fn modified_and_released_keys_trigger_no_node_action() {
         let c = KeyCode::Char('c');
-        assert_eq!(press(c, KeyModifiers::CONTROL), Some(Wish::Interrupt));
-        assert_eq!(press(c, KeyModifiers::NONE), Some(Wish::Do(Deed::Cut)));
-        assert_eq!(press(KeyCode::Char('k'), KeyModifiers::NONE), Some(Wish::Do(Deed::Kill)));
+        assert_eq!(press(c, KeyModifiers::CONTROL), Some(KeyAction::Interrupt));
+        assert_eq!(press(c, KeyModifiers::NONE), Some(KeyAction::Do(NodeAction::Cut)));
+        assert_eq!(
+            press(KeyCode::Char('k'), KeyModifiers::NONE),
+            Some(KeyAction::Do(NodeAction::Kill))
+        );
         for modifiers in [KeyModifiers::CONTROL, KeyModifiers::ALT] {
             assert_eq!(press(KeyCode::Char('k'), modifiers), None);
         }
         let mut released = KeyEvent::new(KeyCode::Char('k'), KeyModifiers::NONE);
         released.kind = KeyEventKind::Release;
-        assert_eq!(wish(&Event::Key(released)), None);
+        assert_eq!(action_for_event(&Event::Key(released)), None);
         assert_eq!(press(KeyCode::Char('x'), KeyModifiers::NONE), None);
-        assert_eq!(wish(&Event::Resize(80, 24)), Some(Wish::Redraw));
+        assert_eq!(action_for_event(&Event::Resize(80, 24)), Some(KeyAction::Redraw));
     }
 
-    /// The selection stays among the nodes there are.
     #[test]
-    fn selection_stays_inside() {
-        let steps =
-            [Step::Up, Step::Down, Step::First, Step::Last, Step::Number(2), Step::Number(9)];
-        assert_eq!(steps.map(|step| step.from(0, 5)), [0, 1, 0, 4, 1, 0]);
-        assert_eq!(steps.map(|step| step.from(4, 5)), [3, 4, 0, 4, 1, 4]);
-        assert_eq!(steps.map(|step| step.from(0, 1)), [0; 6]);
-        assert_eq!(steps.map(|step| step.from(0, 0)), [0; 6]);
+    fn selection_stays_in_range() {
+        let steps = [
+            SelectionMove::Up,
+            SelectionMove::Down,
+            SelectionMove::First,
+            SelectionMove::Last,
+            SelectionMove::Number(2),
+            SelectionMove::Number(9),
+        ];
+        assert_eq!(steps.map(|step| step.apply(0, 5)), [0, 1, 0, 4, 1, 0]);
+        assert_eq!(steps.map(|step| step.apply(4, 5)), [3, 4, 0, 4, 1, 4]);
+        assert_eq!(steps.map(|step| step.apply(0, 1)), [0; 6]);
+        assert_eq!(steps.map(|step| step.apply(0, 0)), [0; 6]);
     }
 }

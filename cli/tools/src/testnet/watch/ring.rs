@@ -1,186 +1,197 @@
-//! The ring as a picture: which partitions belong to whom, and how many of their owners are within reach.
+//! Renders the ring: the owners of each partition and how many of them are reachable.
 //!
-//! ```text
-//!        ▄▄▄▄▄▄          outermost: how partitions are; inside a band for each copy, the first owner's outside.
-//!     ▄▀▀      ▀▀▄       A ring has far more partitions than pixels, so each pixel shows the owners of one partition
-//!    █            █      of its arc and the worst state of all of them: one partition in trouble is enough to be seen.
-//!     ▀▄▄      ▄▄▀
-//!        ▀▀▀▀▀▀
-//! ```
+//! The rim shows partition health. Inside it is one band per replica, with the first owner
+//! outermost. There are far more partitions than pixels, so a pixel shows the owners of one
+//! partition in its arc and the worst health of all of them. A single degraded partition is
+//! therefore always visible.
 
 use std::f64::consts::TAU;
 
 use atoll_client::NodeId;
-use atoll_ring::Owners;
-use atoll_testnet::Look;
+use atoll_ring::PartitionOwners;
+use atoll_testnet::TestnetSnapshot;
 
-/// How many owners of a partition are within reach.
+/// The health of a partition, by the number of reachable owners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Health {
-    /// All.
-    Whole,
-    /// Not all, and more than half: strict reads and writes with the usual quorum go on.
-    Short,
-    /// Half at most: they go on only where fallbacks may stand in.
+pub enum PartitionHealth {
+    /// All owners are reachable.
+    Full,
+    /// A majority is reachable, so strict majority quorums still succeed.
+    Partial,
+    /// At most half are reachable, so only sloppy quorums succeed.
     Minority,
-    /// None: what it holds cannot be read.
+    /// No owner is reachable, so the data cannot be read.
     Lost,
 }
 
-impl Health {
-    /// All, the best first.
-    pub const ALL: [Health; 4] = [Health::Whole, Health::Short, Health::Minority, Health::Lost];
+impl PartitionHealth {
+    /// All states, from best to worst.
+    pub const ALL: [PartitionHealth; 4] = [
+        PartitionHealth::Full,
+        PartitionHealth::Partial,
+        PartitionHealth::Minority,
+        PartitionHealth::Lost,
+    ];
 
-    /// The word for people.
-    pub fn word(self) -> &'static str {
+    /// Returns the display label.
+    pub fn as_str(self) -> &'static str {
         match self {
-            Health::Whole => "whole",
-            Health::Short => "short",
-            Health::Minority => "no majority",
-            Health::Lost => "lost",
+            PartitionHealth::Full => "full",
+            PartitionHealth::Partial => "partial",
+            PartitionHealth::Minority => "no majority",
+            PartitionHealth::Lost => "lost",
         }
     }
 
-    fn of(reached: usize, owners: usize) -> Health {
+    fn from_reachable(reached: usize, owners: usize) -> PartitionHealth {
         match reached {
-            0 => Health::Lost,
-            reached if reached == owners => Health::Whole,
-            reached if reached * 2 > owners => Health::Short,
-            _ => Health::Minority,
+            0 => PartitionHealth::Lost,
+            reached if reached == owners => PartitionHealth::Full,
+            reached if reached * 2 > owners => PartitionHealth::Partial,
+            _ => PartitionHealth::Minority,
         }
     }
 }
 
 /// An owner of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Owner {
+pub struct SliceOwner {
     pub node: NodeId,
-    pub within_reach: bool,
+    pub reachable: bool,
 }
 
 /// A partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Slice {
-    /// Its owners, the first first.
-    pub owners: Vec<Owner>,
-    pub health: Health,
+pub struct PartitionSlice {
+    /// The owners, in preference order.
+    pub owners: Vec<SliceOwner>,
+    pub health: PartitionHealth,
 }
 
 /// All partitions, in their order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ring {
-    pub slices: Vec<Slice>,
+pub struct RingDiagram {
+    pub slices: Vec<PartitionSlice>,
     pub copies: u8,
 }
 
-/// What one pixel shows.
+/// The content of one pixel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pixel {
-    Health(Health),
-    Owner(Owner),
+    PartitionHealth(PartitionHealth),
+    SliceOwner(SliceOwner),
 }
 
-impl Ring {
-    /// As it was seen; none as long as no node has told of it.
-    pub fn of(look: &Look) -> Option<Ring> {
-        let view = look.view.as_ref()?;
-        let within_reach: Vec<NodeId> = look
+impl RingDiagram {
+    /// Builds the diagram. Returns `None` if no node has reported a view yet.
+    pub fn from_snapshot(snapshot: &TestnetSnapshot) -> Option<RingDiagram> {
+        let view = snapshot.view.as_ref()?;
+        let reachable: Vec<NodeId> = snapshot
             .reports
             .iter()
             .map(|report| report.node.id)
-            .filter(|node| look.is_within_reach(*node))
+            .filter(|node| snapshot.is_reachable(*node))
             .collect();
-        let slice = |owners: Owners<'_>| {
-            let (Owners::One(owners) | Owners::Joint { old: owners, .. }) = owners;
+        let slice = |owners: PartitionOwners<'_>| {
+            let (PartitionOwners::One(owners) | PartitionOwners::Joint { old: owners, .. }) =
+                owners;
             let owner =
-                |node: &NodeId| Owner { node: *node, within_reach: within_reach.contains(node) };
-            let owners: Vec<Owner> = owners.iter().map(owner).collect();
-            let reached = owners.iter().filter(|owner| owner.within_reach).count();
-            Slice { health: Health::of(reached, owners.len()), owners }
+                |node: &NodeId| SliceOwner { node: *node, reachable: reachable.contains(node) };
+            let owners: Vec<SliceOwner> = owners.iter().map(owner).collect();
+            let reached = owners.iter().filter(|owner| owner.reachable).count();
+            PartitionSlice {
+                health: PartitionHealth::from_reachable(reached, owners.len()),
+                owners,
+            }
         };
         let slices = view.partitions().all().map(|partition| slice(view.owners(partition)));
-        Some(Ring { slices: slices.collect(), copies: view.replicas() })
+        Some(RingDiagram { slices: slices.collect(), copies: view.replicas() })
     }
 
-    /// How many partitions are so.
-    pub fn count(&self, health: Health) -> usize {
+    /// Returns the number of partitions with the given health.
+    pub fn count(&self, health: PartitionHealth) -> usize {
         self.slices.iter().filter(|slice| slice.health == health).count()
     }
 
-    /// What the pixel shows whose middle lies here, in a square of 2 by 2 with the ring in its middle; pixels are `size` wide.
-    /// Partition 0 begins at the top, and they go on clockwise.
+    /// Returns the pixel centered at (`x`, `y`). Coordinates range from -1 to 1, and pixels are
+    /// `size` wide. Partitions run clockwise from the top.
     pub fn pixel(&self, x: f64, y: f64, size: f64) -> Option<Pixel> {
         let radius = x.hypot(y);
         if !(HOLE..=1.0).contains(&radius) || self.slices.is_empty() {
             return None;
         }
-        let turn = x.atan2(-y).rem_euclid(TAU) / TAU;
+        let angle = x.atan2(-y).rem_euclid(TAU) / TAU;
         let rim = RIM.max(size);
         if radius > 1.0 - rim {
             let half = size / radius / TAU / 2.0;
-            return Some(Pixel::Health(self.worst(turn - half, turn + half)));
+            return Some(Pixel::PartitionHealth(self.worst(angle - half, angle + half)));
         }
         let depth = (1.0 - rim - radius) / (1.0 - rim - HOLE);
-        let slice = &self.slices[self.index(turn)];
+        let slice = &self.slices[self.index(angle)];
         let copy = (depth * slice.owners.len() as f64) as usize;
-        slice.owners.get(copy.min(slice.owners.len().checked_sub(1)?)).copied().map(Pixel::Owner)
+        slice
+            .owners
+            .get(copy.min(slice.owners.len().checked_sub(1)?))
+            .copied()
+            .map(Pixel::SliceOwner)
     }
 
-    /// The worst state in an arc.
-    fn worst(&self, from: f64, to: f64) -> Health {
+    /// Returns the worst health in an arc.
+    fn worst(&self, from: f64, to: f64) -> PartitionHealth {
         let count = self.slices.len();
         let first = self.index(from.rem_euclid(1.0));
-        let many = (((to - from) * count as f64).ceil() as usize + 1).min(count); // both ends cut a partition
-        let arc = (0..many).map(|step| self.slices[(first + step) % count].health);
+        // both ends may overlap a partition
+        let arc_len = (((to - from) * count as f64).ceil() as usize + 1).min(count);
+        let arc = (0..arc_len).map(|step| self.slices[(first + step) % count].health);
         arc.max().expect("an arc has a partition")
     }
 
-    fn index(&self, turn: f64) -> usize {
-        ((turn * self.slices.len() as f64) as usize).min(self.slices.len() - 1)
+    fn index(&self, angle: f64) -> usize {
+        ((angle * self.slices.len() as f64) as usize).min(self.slices.len() - 1)
     }
 }
 
-/// Where the innermost band ends, as part of the radius: room for a few words.
+/// The radius of the center hole, which holds a label, as a fraction of the ring's radius.
 const HOLE: f64 = 0.42;
 
-/// How thick the band is that shows how partitions are; a pixel at least.
+/// The thickness of the health rim, as a fraction of the radius. At least one pixel is drawn.
 const RIM: f64 = 0.1;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A ring of so many partitions with three owners, those named out of reach.
-    fn ring(partitions: u32, away: &[u32]) -> Ring {
+    /// Builds a ring with three owners per partition, in which the given nodes are unreachable.
+    fn ring(partitions: u32, unreachable: &[u32]) -> RingDiagram {
         let slice = |partition: u32| {
             let owner = |copy: u32| {
                 let node = (partition + copy) % 5 + 1;
-                Owner { node: NodeId(node), within_reach: !away.contains(&node) }
+                SliceOwner { node: NodeId(node), reachable: !unreachable.contains(&node) }
             };
-            let owners: Vec<Owner> = (0..3).map(owner).collect();
-            let reached = owners.iter().filter(|owner| owner.within_reach).count();
-            Slice { health: Health::of(reached, 3), owners }
+            let owners: Vec<SliceOwner> = (0..3).map(owner).collect();
+            let reached = owners.iter().filter(|owner| owner.reachable).count();
+            PartitionSlice { health: PartitionHealth::from_reachable(reached, 3), owners }
         };
-        Ring { slices: (0..partitions).map(slice).collect(), copies: 3 }
+        RingDiagram { slices: (0..partitions).map(slice).collect(), copies: 3 }
     }
 
-    /// How many owners within reach make which state.
     #[test]
-    fn health_is_a_count_of_owners() {
-        use Health::{Lost, Minority, Short, Whole};
+    fn health_depends_on_number_of_reachable_owners() {
+        use PartitionHealth::{Full, Lost, Minority, Partial};
         for (owners, expected) in [
-            (1, vec![Lost, Whole]),
-            (2, vec![Lost, Minority, Whole]),
-            (3, vec![Lost, Minority, Short, Whole]),
-            (4, vec![Lost, Minority, Minority, Short, Whole]),
+            (1, vec![Lost, Full]),
+            (2, vec![Lost, Minority, Full]),
+            (3, vec![Lost, Minority, Partial, Full]),
+            (4, vec![Lost, Minority, Minority, Partial, Full]),
         ] {
-            let found: Vec<Health> =
-                (0..=owners).map(|reached| Health::of(reached, owners)).collect();
+            let found: Vec<PartitionHealth> = (0..=owners)
+                .map(|reached| PartitionHealth::from_reachable(reached, owners))
+                .collect();
             assert_eq!(found, expected, "of {owners}");
         }
     }
 
-    /// The first partition is right of the top, a quarter of them further on the right, and the owners go inwards.
+    /// Also checks that the owners are drawn from the outside in.
     #[test]
     fn partitions_go_clockwise_from_the_top() {
         let ring = ring(8, &[]);
@@ -188,39 +199,46 @@ mod tests {
             [(0.01, -1.0, 0), (1.0, 0.01, 2), (-0.01, 1.0, 4), (-0.01, -1.0, 7)]
         {
             let at = |radius: f64| ring.pixel(x * radius, y * radius, 0.01);
-            assert_eq!(at(0.99), Some(Pixel::Health(Health::Whole)));
+            assert_eq!(at(0.99), Some(Pixel::PartitionHealth(PartitionHealth::Full)));
             let owners = &ring.slices[partition].owners;
             for (radius, copy) in [(0.85, 0), (0.66, 1), (0.47, 2)] {
-                assert_eq!(at(radius), Some(Pixel::Owner(owners[copy])), "{partition} {radius}");
+                assert_eq!(
+                    at(radius),
+                    Some(Pixel::SliceOwner(owners[copy])),
+                    "{partition} {radius}"
+                );
             }
         }
         assert_eq!(ring.pixel(0.0, 0.2, 0.01), None, "a hole");
         assert_eq!(ring.pixel(0.9, 0.9, 0.01), None, "a corner");
     }
 
-    /// However many partitions share a pixel, one that is lost is seen.
     #[test]
-    fn one_lost_partition_is_seen() {
+    fn single_lost_partition_is_always_visible() {
         for lost in [0, 1, 500, 1023] {
             let mut ring = ring(1024, &[]);
-            ring.slices[lost].health = Health::Lost;
+            ring.slices[lost].health = PartitionHealth::Lost;
             let size = 2.0 / 22.0;
             let pixels = (0..22 * 22).map(|index| {
                 let middle = |number: u32| (f64::from(number) + 0.5) * size - 1.0;
                 ring.pixel(middle(index % 22), middle(index / 22), size)
             });
-            let seen = pixels.filter(|pixel| *pixel == Some(Pixel::Health(Health::Lost))).count();
-            assert!((1..=6).contains(&seen), "partition {lost}: {seen} pixels");
-            assert_eq!(ring.count(Health::Lost), 1);
+            let lost_pixels = pixels
+                .filter(|pixel| *pixel == Some(Pixel::PartitionHealth(PartitionHealth::Lost)))
+                .count();
+            assert!((1..=6).contains(&lost_pixels), "partition {lost}: {lost_pixels} pixels");
+            assert_eq!(ring.count(PartitionHealth::Lost), 1);
         }
     }
 
-    /// A ring of one partition, and one of none, are drawn without a panic.
     #[test]
-    fn small_rings() {
+    fn rings_with_zero_or_one_partition_do_not_panic() {
         let one = ring(1, &[1]);
-        assert_eq!(one.pixel(0.0, -0.99, 0.5), Some(Pixel::Health(Health::Short)));
-        let none = Ring { slices: Vec::new(), copies: 3 };
+        assert_eq!(
+            one.pixel(0.0, -0.99, 0.5),
+            Some(Pixel::PartitionHealth(PartitionHealth::Partial))
+        );
+        let none = RingDiagram { slices: Vec::new(), copies: 3 };
         assert_eq!(none.pixel(0.0, -0.99, 0.5), None);
     }
 }

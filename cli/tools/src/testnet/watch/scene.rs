@@ -1,49 +1,49 @@
-//! What is to be seen: everything on the screen, before anybody knows how large it is.
+//! The content of the dashboard, independent of the screen size.
 //!
-//! Made anew from the latest looks for each drawing. No clock, no terminal, no testnet: from the same looks comes the same scene.
+//! A scene is rebuilt for each frame as a pure function of the latest snapshots.
 
 use std::time::Duration;
 
 use atoll_client::NodeId;
-use atoll_testnet::{Hearing, Look, NodeReport, State};
+use atoll_testnet::{LinkStatus, NodeReport, TestnetNodeState, TestnetSnapshot};
 
 use super::{
-    pace::{Pace, Past},
-    ring::Ring,
+    rates::{RequestRates, SnapshotHistory},
+    ring::RingDiagram,
 };
-use crate::testnet::status::{self, Tone};
+use crate::testnet::status::{self, StatusColor};
 
-/// All of it.
-pub struct Scene {
+/// The content of one frame.
+pub struct DashboardScene {
     pub name: String,
-    pub mood: (String, Tone),
+    pub overall_health: (String, StatusColor),
     pub epoch: Option<u64>,
-    pub nodes: Vec<Node>,
-    /// Index of the node that keys speak of.
+    pub nodes: Vec<NodeRow>,
+    /// Index of the selected node.
     pub selected: usize,
-    pub ring: Option<Ring>,
-    /// A row for each node in their order, how it hears each of them.
-    pub links: Vec<Vec<Link>>,
-    pub load: Load,
-    /// What came of the last key, or what is under way.
-    pub message: Option<(String, Tone)>,
+    pub ring: Option<RingDiagram>,
+    /// The link matrix. Row `i` holds the links as observed by node `i`.
+    pub links: Vec<Vec<LinkDisplay>>,
+    pub load: ClusterLoad,
+    /// The progress or result of the last action.
+    pub message: Option<(String, StatusColor)>,
 }
 
 /// One node.
-pub struct Node {
+pub struct NodeRow {
     pub id: NodeId,
-    pub state: (String, Tone),
+    pub state: (String, StatusColor),
     pub address: String,
     pub zone: String,
     pub share: Option<f64>,
-    pub net: Option<(String, Tone)>,
-    pub pace: Option<Pace>,
-    /// What only the node itself can tell; none if it does not answer.
-    pub told: Option<Told>,
+    pub net: Option<(String, StatusColor)>,
+    pub rates: Option<RequestRates>,
+    /// `None` if the node did not respond.
+    pub stats: Option<ReportedStats>,
 }
 
-/// What a node tells of itself.
-pub struct Told {
+/// Statistics that a node reports about itself.
+pub struct ReportedStats {
     pub keys: u64,
     pub hints: u64,
     pub lag: String,
@@ -52,54 +52,55 @@ pub struct Told {
     pub resident_bytes: u64,
 }
 
-/// How one node hears another.
+/// One cell of the link matrix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Link {
+pub enum LinkDisplay {
     /// The same node.
     Itself,
-    /// In so many microseconds; 0 = not measured yet.
-    Heard { micros: u32, slowly: bool },
-    /// Though both serve.
+    /// Connected, with the round-trip time in microseconds (0 if not measured yet).
+    Connected { micros: u32, is_slow: bool },
+    /// Both nodes are ready but cannot reach each other.
     Cut,
-    /// One of them does not serve: nothing can be said of the link.
-    Away,
+    /// The state is unknown, e.g. because one of the nodes is not ready.
+    Unknown,
 }
 
 /// The load on all nodes together.
-pub struct Load {
-    pub pace: Pace,
-    /// Gets answered per second, at each look.
+pub struct ClusterLoad {
+    pub rates: RequestRates,
+    /// Gets per second at each snapshot.
     pub reads: Vec<f64>,
-    /// The same for puts and deletes.
+    /// Puts and deletes per second at each snapshot.
     pub writes: Vec<f64>,
     pub hints: u64,
 }
 
-impl Scene {
-    /// What the latest look shows. Before the first there is nothing but the name.
-    pub fn of(
+impl DashboardScene {
+    /// Builds the scene from the latest snapshot. Before the first snapshot it has only the name.
+    pub fn new(
         name: &str,
-        past: &Past,
+        history: &SnapshotHistory,
         selected: Option<NodeId>,
-        message: Option<(String, Tone)>,
-    ) -> Scene {
-        let nothing = Look::default();
-        let look = past.latest().unwrap_or(&nothing);
-        let nodes: Vec<Node> =
-            look.reports.iter().map(|report| Node::of(look, report, past)).collect();
-        let hints = nodes.iter().filter_map(|node| node.told.as_ref()).map(|told| told.hints).sum();
-        Scene {
+        message: Option<(String, StatusColor)>,
+    ) -> DashboardScene {
+        let nothing = TestnetSnapshot::default();
+        let snapshot = history.latest().unwrap_or(&nothing);
+        let nodes: Vec<NodeRow> =
+            snapshot.reports.iter().map(|report| NodeRow::new(snapshot, report, history)).collect();
+        let hints =
+            nodes.iter().filter_map(|node| node.stats.as_ref()).map(|stats| stats.hints).sum();
+        DashboardScene {
             name: name.to_owned(),
-            mood: mood(look),
-            epoch: look.view.as_ref().map(|view| view.epoch().0),
+            overall_health: overall_health(snapshot),
+            epoch: snapshot.view.as_ref().map(|view| view.epoch().0),
             selected: nodes.iter().position(|node| Some(node.id) == selected).unwrap_or(0),
             nodes,
-            ring: Ring::of(look),
-            links: links(look),
-            load: Load {
-                pace: past.total(),
-                reads: past.course(|pace| pace.reads.rate),
-                writes: past.course(|pace| pace.writes.rate),
+            ring: RingDiagram::from_snapshot(snapshot),
+            links: links(snapshot),
+            load: ClusterLoad {
+                rates: history.total(),
+                reads: history.series(|rates| rates.reads.rate),
+                writes: history.series(|rates| rates.writes.rate),
                 hints,
             },
             message,
@@ -107,18 +108,18 @@ impl Scene {
     }
 }
 
-impl Node {
-    fn of(look: &Look, report: &NodeReport, past: &Past) -> Node {
+impl NodeRow {
+    fn new(snapshot: &TestnetSnapshot, report: &NodeReport, history: &SnapshotHistory) -> NodeRow {
         let node = &report.node;
-        Node {
+        NodeRow {
             id: node.id,
-            state: status::state(look, report),
+            state: status::state(snapshot, report),
             address: node.address.to_string(),
             zone: node.zone.clone(),
-            share: look.share(node.id),
-            net: look.net(node.id).map(|net| status::connections(&net)),
-            pace: past.pace(node.id),
-            told: report.status.as_ref().map(|status| Told {
+            share: snapshot.share(node.id),
+            net: snapshot.net(node.id).map(|net| status::connections(&net)),
+            rates: history.rates(node.id),
+            stats: report.status.as_ref().map(|status| ReportedStats {
                 keys: status.keys,
                 hints: status.hints,
                 lag: status::lag(status.compared_ms_ago),
@@ -130,31 +131,32 @@ impl Node {
     }
 }
 
-fn mood(look: &Look) -> (String, Tone) {
-    let flawed = look.reports.iter().filter(|report| !look.flaws(report).is_empty()).count();
-    match (look.reports.is_empty(), flawed) {
-        (true, _) => ("looking".into(), Tone::Quiet),
-        (false, 0) => ("healthy".into(), Tone::Good),
-        (false, flawed) => {
-            (format!("degraded: {flawed} of {} nodes", look.reports.len()), Tone::Bad)
+fn overall_health(snapshot: &TestnetSnapshot) -> (String, StatusColor) {
+    let unhealthy =
+        snapshot.reports.iter().filter(|report| !snapshot.problems(report).is_empty()).count();
+    match (snapshot.reports.is_empty(), unhealthy) {
+        (true, _) => ("loading".into(), StatusColor::Inactive),
+        (false, 0) => ("healthy".into(), StatusColor::Good),
+        (false, unhealthy) => {
+            (format!("degraded: {unhealthy} of {} nodes", snapshot.reports.len()), StatusColor::Bad)
         }
     }
 }
 
-fn links(look: &Look) -> Vec<Vec<Link>> {
-    let serves = |report: &NodeReport| report.state == State::Ready;
-    let link = |hearer: &NodeReport, other: &NodeReport| {
-        if hearer.node.id == other.node.id {
-            return Link::Itself;
+fn links(snapshot: &TestnetSnapshot) -> Vec<Vec<LinkDisplay>> {
+    let is_ready = |report: &NodeReport| report.state == TestnetNodeState::Ready;
+    let link = |observer: &NodeReport, other: &NodeReport| {
+        if observer.node.id == other.node.id {
+            return LinkDisplay::Itself;
         }
-        match look.hearing(hearer.node.id, other.node.id) {
-            _ if !serves(hearer) || !serves(other) => Link::Away,
-            Hearing::Well { micros } => Link::Heard { micros, slowly: false },
-            Hearing::Slowly { micros } => Link::Heard { micros, slowly: true },
-            Hearing::Not { .. } => Link::Cut,
-            Hearing::Unsaid => Link::Away,
+        match snapshot.link_status(observer.node.id, other.node.id) {
+            _ if !is_ready(observer) || !is_ready(other) => LinkDisplay::Unknown,
+            LinkStatus::Healthy { micros } => LinkDisplay::Connected { micros, is_slow: false },
+            LinkStatus::Slow { micros } => LinkDisplay::Connected { micros, is_slow: true },
+            LinkStatus::Down { .. } => LinkDisplay::Cut,
+            LinkStatus::Unknown => LinkDisplay::Unknown,
         }
     };
-    let row = |hearer| look.reports.iter().map(|other| link(hearer, other)).collect();
-    look.reports.iter().map(row).collect()
+    let row = |observer| snapshot.reports.iter().map(|other| link(observer, other)).collect();
+    snapshot.reports.iter().map(row).collect()
 }

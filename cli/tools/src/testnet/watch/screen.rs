@@ -1,11 +1,11 @@
-//! The terminal while it is ours, and its return: whatever ends us, it is given back as it was.
+//! Switches the terminal to raw mode and the alternate screen, and restores it on exit.
 //!
-//! | end | who gives it back |
+//! | exit | restored by |
 //! |---|---|
-//! | `q`, Ctrl-C (a key like any other, while the terminal is ours), an error | [`Screen`] when it is dropped |
-//! | SIGINT, SIGTERM, SIGHUP | whoever waits for them returns, and the screen is dropped |
-//! | panic | the hook, before the message is printed: a release build aborts right after it and drops nothing |
-//! | SIGKILL | nobody can: type `reset` |
+//! | `q`, Ctrl-C (an ordinary key in raw mode), an error | dropping [`RawScreen`] |
+//! | SIGINT, SIGTERM, SIGHUP | the main loop returns and drops the screen |
+//! | panic | the panic hook, because release builds abort without unwinding |
+//! | SIGKILL | not restored; run `reset` |
 
 use std::{
     io::{self, Stdout, stdout},
@@ -23,61 +23,61 @@ use crossterm::{
 };
 use ratatui::{Frame, Terminal, backend::CrosstermBackend};
 
-/// The terminal, as long as it is ours. There is one at a time.
-pub struct Screen {
+/// A terminal in raw mode. Only one may exist at a time.
+pub struct RawScreen {
     terminal: Terminal<CrosstermBackend<Stdout>>,
 }
 
-impl Screen {
-    /// Takes the terminal.
+impl RawScreen {
+    /// Enters raw mode and the alternate screen.
     ///
     /// # Errors
-    /// It cannot be had; then it is as it was.
-    pub fn take() -> io::Result<Screen> {
-        give_back_on_panic();
+    /// The terminal cannot be set up. It is then left unchanged.
+    pub fn acquire() -> io::Result<RawScreen> {
+        restore_on_panic();
         enable_raw_mode()?;
-        TAKEN.store(true, Ordering::SeqCst);
+        IS_RAW.store(true, Ordering::SeqCst);
         let terminal = execute!(stdout(), EnterAlternateScreen, Hide)
             .and_then(|()| Terminal::new(CrosstermBackend::new(stdout())));
         if terminal.is_err() {
-            give_back();
+            restore_terminal();
         }
-        Ok(Screen { terminal: terminal? })
+        Ok(RawScreen { terminal: terminal? })
     }
 
-    /// Draws the screen anew.
+    /// Draws a frame.
     ///
     /// # Errors
-    /// The terminal is gone.
+    /// Writing to the terminal failed.
     pub fn draw(&mut self, picture: impl FnOnce(&mut Frame<'_>)) -> io::Result<()> {
         self.terminal.draw(picture).map(|_| ())
     }
 }
 
-impl Drop for Screen {
+impl Drop for RawScreen {
     fn drop(&mut self) {
-        give_back();
+        restore_terminal();
     }
 }
 
-/// Whether the terminal is ours.
-static TAKEN: AtomicBool = AtomicBool::new(false);
+/// True while the terminal needs to be restored.
+static IS_RAW: AtomicBool = AtomicBool::new(false);
 
-/// Gives the terminal back, once, if it is ours. Errors are of no use here: the terminal is gone then.
-fn give_back() {
-    if TAKEN.swap(false, Ordering::SeqCst) {
+/// Restores the terminal if necessary. Ignores errors, which mean that the terminal is gone.
+fn restore_terminal() {
+    if IS_RAW.swap(false, Ordering::SeqCst) {
         let _ = execute!(stdout(), LeaveAlternateScreen, Show);
         let _ = disable_raw_mode();
     }
 }
 
-/// From now on a panic gives the terminal back before it says anything.
-fn give_back_on_panic() {
+/// Installs a panic hook that restores the terminal before the panic message is printed.
+fn restore_on_panic() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let before = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
-            give_back();
+            restore_terminal();
             before(panic);
         }));
     });
@@ -87,14 +87,13 @@ fn give_back_on_panic() {
 mod tests {
     use super::*;
 
-    /// A panic anywhere gives the terminal back, and so does the end of a screen; what is not ours is left alone. Ends that
-    /// need a terminal are tested on one, see `cli/tests/processes/watch.rs`.
+    /// Exit paths that need a real terminal are tested in `cli/tests/processes/watch.rs`.
     #[test]
-    fn a_panic_gives_it_back() {
-        give_back_on_panic();
-        TAKEN.store(true, Ordering::SeqCst);
+    fn panic_restores_terminal() {
+        restore_on_panic();
+        IS_RAW.store(true, Ordering::SeqCst);
         assert!(panic::catch_unwind(|| panic!("as intended")).is_err());
-        assert!(!TAKEN.load(Ordering::SeqCst));
-        assert!(panic::catch_unwind(|| panic!("as intended, with nothing to give back")).is_err());
+        assert!(!IS_RAW.load(Ordering::SeqCst));
+        assert!(panic::catch_unwind(|| panic!("as intended, with nothing to restore")).is_err());
     }
 }

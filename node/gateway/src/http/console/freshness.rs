@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use atoll_client::{
     Client, Kind, Options, QuorumRequest, StalenessPoint, StalenessProbe,
-    bucket::{Creation, Properties},
+    bucket::{BucketSpec, Properties},
 };
 use atoll_output::object;
 use serde::Serialize;
 use tokio::sync::Mutex;
 
-use crate::http::problem::{Asked, Problem};
+use crate::http::problem::{HttpProblem, RequestKind};
 
 /// A claim about 99.9 % of reads needs about 3,000 reads without a stale one.
 const DURATION: Duration = Duration::from_secs(10);
@@ -38,11 +38,11 @@ impl Freshness {
         &self,
         client: &Client,
         quorum: QuorumRequest,
-    ) -> Result<impl Serialize + use<>, Problem> {
-        let busy = |_| Problem::busy("another measurement is running");
+    ) -> Result<impl Serialize + use<>, HttpProblem> {
+        let busy = |_| HttpProblem::busy("another measurement is running");
         let _running = self.running.try_lock().map_err(busy)?;
-        let failed = |error| Problem::of(Asked::BeforeWrite, &error);
-        let bucket = Creation {
+        let failed = |error| HttpProblem::from_error(RequestKind::BeforeWrite, &error);
+        let bucket = BucketSpec {
             name: BUCKET.to_owned(),
             kind: Kind::Register,
             n: None,
@@ -98,7 +98,7 @@ fn title(points: &[StalenessPoint]) -> String {
     };
     let share = if lower_bound >= TARGET { "99.9 % of reads" } else { "Nearly all reads" };
     match first.delay {
-        Duration::ZERO => format!("{share} are fresh at once"),
+        Duration::ZERO => format!("{share} are fresh immediately"),
         delay => format!("{share} are fresh after {} ms", milliseconds(delay)),
     }
 }
@@ -135,9 +135,9 @@ mod tests {
 
     #[test]
     fn title_claims_only_what_the_sample_supports() {
-        assert_eq!(title_for(&[(1600, 0), (1600, 0)]), "99.9 % of reads are fresh at once");
+        assert_eq!(title_for(&[(1600, 0), (1600, 0)]), "99.9 % of reads are fresh immediately");
         assert_eq!(title_for(&[(1600, 9), (1600, 0)]), "Nearly all reads are fresh after 1 ms");
-        assert_eq!(title_for(&[(1600, 1), (1600, 1)]), "Nearly all reads are fresh at once");
+        assert_eq!(title_for(&[(1600, 1), (1600, 1)]), "Nearly all reads are fresh immediately");
         assert!(title_for(&[(9000, 0), (100, 1)]).starts_with("Some reads are stale"));
         assert_eq!(title_for(&[]), "No probe succeeded");
     }

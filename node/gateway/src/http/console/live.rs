@@ -1,6 +1,6 @@
-//! How the cluster is, once a second: server-sent events for all who look on, made once for all of them.
+//! Streams the cluster status once per second as server-sent events, shared by all viewers.
 //!
-//! While nobody looks on, no node is asked.
+//! The nodes are polled only while there is a viewer.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -16,66 +16,70 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::news;
-use crate::http::{door::Door, guard, problem::Problem, resources::Needs};
+use super::status_event;
+use crate::http::{gateway::HttpGateway, guard, problem::HttpProblem, resources::RequiredAccess};
 
-/// What all viewers hear.
-pub(crate) struct Live {
-    /// The last event; empty before the first.
+/// The status events shared by all viewers.
+pub(crate) struct StatusFeed {
+    /// The latest event, or an empty string before the first one.
     last: watch::Sender<Arc<str>>,
-    /// Whether somebody asks the nodes.
-    asks: Mutex<bool>,
+    /// True while the polling task is running.
+    is_polling: Mutex<bool>,
 }
 
-impl Live {
+impl StatusFeed {
     pub(crate) fn new() -> Self {
-        Live { last: watch::Sender::new("".into()), asks: Mutex::new(false) }
+        StatusFeed { last: watch::Sender::new("".into()), is_polling: Mutex::new(false) }
     }
 }
 
-/// The stream of events for one viewer, until he goes, the door closes, or his token is good no more.
-pub(crate) fn follow(door: Arc<Door>, headers: HeaderMap) -> Result<Response, Problem> {
-    let room = door.streams.clone().try_acquire_owned();
-    let room = room.map_err(|_| Problem::busy("as many streams of events are open as may be"))?;
-    let heard = listen(&door);
-    let closing = door.closing.subscribe();
-    let viewer = (door, headers, heard, closing, room);
+/// Streams events until the viewer disconnects, the gateway shuts down or the token becomes
+/// invalid.
+pub(crate) fn follow(
+    gateway: Arc<HttpGateway>,
+    headers: HeaderMap,
+) -> Result<Response, HttpProblem> {
+    let permit = gateway.streams.clone().try_acquire_owned();
+    let permit = permit.map_err(|_| HttpProblem::busy("too many open event streams"))?;
+    let updates = subscribe(&gateway);
+    let closing = gateway.closing.subscribe();
+    let viewer = (gateway, headers, updates, closing, permit);
     let events = stream::unfold(viewer, |mut viewer| async move {
-        let (door, headers, heard, closing, _) = &mut viewer;
+        let (gateway, headers, updates, closing, _) = &mut viewer;
         tokio::select! { biased;
-            _ = closing.wait_for(|closes| *closes) => return None,
-            changed = heard.changed() => changed.ok()?,
+            _ = closing.wait_for(|is_closing| *is_closing) => return None,
+            changed = updates.changed() => changed.ok()?,
         }
-        guard::grant(&door.tokens, headers, Needs::Token, "").ok()?;
-        let event = format!("data: {}\n\n", &**heard.borrow_and_update());
+        guard::authorize(&gateway.tokens, headers, RequiredAccess::Token, "").ok()?;
+        let event = format!("data: {}\n\n", &**updates.borrow_and_update());
         Some((Ok::<_, Infallible>(event), viewer))
     });
     Ok(([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(events)).into_response())
 }
 
-/// What is told from now on, and the last that was. The first who listens has the nodes asked.
-fn listen(door: &Arc<Door>) -> watch::Receiver<Arc<str>> {
-    let mut asks = door.live.asks.lock();
-    let mut heard = door.live.last.subscribe();
-    if *asks {
-        heard.mark_changed();
+/// Subscribes to the latest and all future events. The first subscriber starts the polling task.
+fn subscribe(gateway: &Arc<HttpGateway>) -> watch::Receiver<Arc<str>> {
+    let mut is_polling = gateway.status_feed.is_polling.lock();
+    let mut updates = gateway.status_feed.last.subscribe();
+    if *is_polling {
+        updates.mark_changed();
     } else {
-        *asks = true;
-        tokio::spawn(ask(door.clone()));
+        *is_polling = true;
+        tokio::spawn(poll_status(gateway.clone()));
     }
-    heard
+    updates
 }
 
-/// Asks the nodes once a second, until nobody listens.
-async fn ask(door: Arc<Door>) {
-    let mut second = interval(Duration::from_secs(1));
-    second.set_missed_tick_behavior(MissedTickBehavior::Delay);
+/// Polls the nodes once per second until no subscriber is left.
+async fn poll_status(gateway: Arc<HttpGateway>) {
+    let mut ticker = interval(Duration::from_secs(1));
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        second.tick().await;
-        let news = news(&door).await;
-        let mut asks = door.live.asks.lock();
-        if door.live.last.send(news.into()).is_err() {
-            *asks = false;
+        ticker.tick().await;
+        let event = status_event(&gateway).await;
+        let mut is_polling = gateway.status_feed.is_polling.lock();
+        if gateway.status_feed.last.send(event.into()).is_err() {
+            *is_polling = false;
             return;
         }
     }

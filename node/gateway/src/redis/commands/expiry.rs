@@ -1,68 +1,68 @@
-//! The lifetime of keys of any type: expiry, existence, deletion, renaming.
+//! Generic key commands: expiry, existence, deletion and renaming.
 
 use bytes::Bytes;
 
 use crate::redis::{
     arguments::{integer, keyword},
-    error::{Error, Result},
-    keys::Keys,
-    reply::Reply,
+    error::{RedisError, RedisResult},
+    keys::KeySet,
+    reply::RespReply,
 };
 
-const INVALID: Error = Error::new("ERR invalid expire time");
+const INVALID: RedisError = RedisError::new("ERR invalid expire time");
 
-/// One of the four ways to write a moment, named after the options of SET.
+/// One of the four expiry time formats, named after the options of SET.
 #[derive(Clone, Copy)]
-pub(super) struct Time {
+pub(super) struct ExpiryFormat {
     unit_ms: i64,
-    is_from_now: bool,
+    is_relative: bool,
 }
 
-impl Time {
-    pub(super) const EX: Time = Time { unit_ms: 1000, is_from_now: true };
-    pub(super) const PX: Time = Time { unit_ms: 1, is_from_now: true };
-    pub(super) const EXAT: Time = Time { unit_ms: 1000, is_from_now: false };
-    pub(super) const PXAT: Time = Time { unit_ms: 1, is_from_now: false };
+impl ExpiryFormat {
+    pub(super) const EX: ExpiryFormat = ExpiryFormat { unit_ms: 1000, is_relative: true };
+    pub(super) const PX: ExpiryFormat = ExpiryFormat { unit_ms: 1, is_relative: true };
+    pub(super) const EXAT: ExpiryFormat = ExpiryFormat { unit_ms: 1000, is_relative: false };
+    pub(super) const PXAT: ExpiryFormat = ExpiryFormat { unit_ms: 1, is_relative: false };
 
-    pub(super) fn named(option: &str) -> Result<Time> {
+    pub(super) fn from_option(option: &str) -> RedisResult<ExpiryFormat> {
         match option {
-            "EX" => Ok(Time::EX),
-            "PX" => Ok(Time::PX),
-            "EXAT" => Ok(Time::EXAT),
-            "PXAT" => Ok(Time::PXAT),
-            _ => Err(Error::SYNTAX),
+            "EX" => Ok(ExpiryFormat::EX),
+            "PX" => Ok(ExpiryFormat::PX),
+            "EXAT" => Ok(ExpiryFormat::EXAT),
+            "PXAT" => Ok(ExpiryFormat::PXAT),
+            _ => Err(RedisError::SYNTAX),
         }
     }
 
-    /// In milliseconds since 1970.
-    pub(super) fn moment(self, word: &[u8], now_ms: i64) -> Result<i64> {
-        let ms = self.unit_ms.checked_mul(integer(word)?);
+    /// Converts the argument to a Unix timestamp in milliseconds.
+    pub(super) fn to_unix_ms(self, arg: &[u8], now_ms: i64) -> RedisResult<i64> {
+        let ms = self.unit_ms.checked_mul(integer(arg)?);
         ms.and_then(|ms| ms.checked_add(self.origin_ms(now_ms))).ok_or(INVALID)
     }
 
-    /// The same where the number must be above 0.
-    pub(super) fn positive(self, word: &[u8], now_ms: i64) -> Result<i64> {
-        if integer::<i64>(word)? > 0 { self.moment(word, now_ms) } else { Err(INVALID) }
+    /// Like [`Self::to_unix_ms`], but requires a positive argument.
+    pub(super) fn positive_to_unix_ms(self, arg: &[u8], now_ms: i64) -> RedisResult<i64> {
+        if integer::<i64>(arg)? > 0 { self.to_unix_ms(arg, now_ms) } else { Err(INVALID) }
     }
 
     fn origin_ms(self, now_ms: i64) -> i64 {
-        if self.is_from_now { now_ms } else { 0 }
+        if self.is_relative { now_ms } else { 0 }
     }
 
     /// `EXPIRE key time [NX | XX | GT | LT]`
-    pub(super) fn expire(self, keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+    pub(super) fn expire(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
         let (slot, now_ms) = (keys.at(&args[0]), keys.now_ms);
-        let (old, new) = (slot.expires_ms(), self.moment(&args[1], now_ms)?);
+        let (old, new) = (slot.expires_ms(), self.to_unix_ms(&args[1], now_ms)?);
         let mut is_met = slot.exists();
-        for option in args[2..].iter().map(|word| keyword(word)) {
+        for option in args[2..].iter().map(|arg| keyword(arg)) {
             is_met &= match option.as_str() {
                 "NX" => old.is_none(),
                 "XX" => old.is_some(),
                 "GT" => old.is_some_and(|old| new > old),
                 "LT" => old.is_none_or(|old| new < old),
-                _ => return Err(Error::SYNTAX),
+                _ => return Err(RedisError::SYNTAX),
             };
-            keys.need_order(&format!("EXPIRE {option}"))?;
+            keys.require_strong(&format!("EXPIRE {option}"))?;
         }
         if is_met {
             keys.at_mut(&args[0]).expire(Some(new), now_ms);
@@ -70,17 +70,19 @@ impl Time {
         Ok(is_met.into())
     }
 
-    pub(super) fn ttl(self, keys: &Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+    pub(super) fn ttl(self, keys: &KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
         let slot = keys.at(&args[0]);
-        Ok(Reply::Integer(match slot.expires_ms().map(|end| end - self.origin_ms(keys.now_ms)) {
-            Some(ms) => ms.saturating_add(self.unit_ms / 2) / self.unit_ms,
-            None if slot.exists() => -1,
-            None => -2,
-        }))
+        Ok(RespReply::Integer(
+            match slot.expires_ms().map(|end| end - self.origin_ms(keys.now_ms)) {
+                Some(ms) => ms.saturating_add(self.unit_ms / 2) / self.unit_ms,
+                None if slot.exists() => -1,
+                None => -2,
+            },
+        ))
     }
 }
 
-pub(super) fn persist(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+pub(super) fn persist(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     let (now_ms, slot) = (keys.now_ms, keys.at_mut(&args[0]));
     let expires = slot.expires_ms().is_some();
     if expires {
@@ -89,35 +91,36 @@ pub(super) fn persist(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(expires.into())
 }
 
-pub(super) fn getex(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+pub(super) fn getex(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     let (now_ms, slot) = (keys.now_ms, keys.at_mut(&args[0]));
     let value = slot.string()?.into();
     match &args[1..] {
         [] => {}
         [option] if keyword(option) == "PERSIST" => slot.expire(None, now_ms),
-        [unit, time] => {
-            slot.expire(Some(Time::named(&keyword(unit))?.positive(time, now_ms)?), now_ms)
-        }
-        _ => return Err(Error::SYNTAX),
+        [unit, time] => slot.expire(
+            Some(ExpiryFormat::from_option(&keyword(unit))?.positive_to_unix_ms(time, now_ms)?),
+            now_ms,
+        ),
+        _ => return Err(RedisError::SYNTAX),
     }
     Ok(value)
 }
 
-pub(super) fn exists(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+pub(super) fn exists(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     Ok(args.iter().filter(|key| keys.at(key).exists()).count().into())
 }
 
-pub(super) fn del(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+pub(super) fn del(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     Ok(args.iter().filter_map(|key| keys.at_mut(key).delete()).count().into())
 }
 
-pub(super) fn rename(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+pub(super) fn rename(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     if !keys.at(&args[0]).exists() {
-        return Err(Error::new("ERR no such key"));
+        return Err(RedisError::new("ERR no such key"));
     }
     let entry = keys.at_mut(&args[0]).delete();
     let target = keys.at_mut(&args[1]);
     target.delete(); // marks it as edited; a strong bucket then stores whatever entry it has
     target.entry = entry;
-    Ok(Reply::OK)
+    Ok(RespReply::OK)
 }

@@ -1,26 +1,26 @@
-//! Commands that list keys: a full scan of the bucket, page by page.
+//! Commands that list keys by scanning the whole bucket, page by page.
 //!
-//! A cursor is a position on the ring, so it is good on any connection and at any door. Nodes know nothing of Redis's types and
-//! expiry, so each listed key that matches is also read.
+//! A cursor is a ring position, so it is valid on any connection and any gateway. Nodes do not know
+//! about Redis types and expiry, so the gateway also reads each matching key.
 
 use atoll_wire::limits::LIST_KEYS_MAX;
 use bytes::Bytes;
 use rand::seq::IndexedRandom as _;
 
-use super::Call;
+use super::CommandCall;
 use crate::redis::{
     arguments::{integer, keyword},
-    error::{Error, Result},
+    error::{RedisError, RedisResult},
     glob::Glob,
-    reply::Reply,
-    store::{Store, now_ms},
+    reply::RespReply,
+    store::{DatabaseHandle, now_ms},
 };
 
-/// How many listed keys are in memory with their values.
+/// The number of listed keys whose values are loaded at a time.
 const CHUNK_KEYS: usize = 16;
 
 #[derive(Clone, Copy)]
-pub(crate) enum Listing {
+pub(crate) enum ListingCommand {
     Scan,
     Keys,
     Random,
@@ -29,116 +29,134 @@ pub(crate) enum Listing {
     Purge,
 }
 
-/// A scan under way.
-pub(super) struct Scan<'a> {
-    /// None: it has ended.
+/// A scan in progress.
+pub(super) struct KeyScan<'a> {
+    /// The next position, or `None` if the scan is complete.
     cursor: Option<u64>,
     count: usize,
     pub(super) pattern: Glob<'a>,
     pub(super) type_name: Option<String>,
 }
 
-impl Listing {
-    pub(crate) async fn run(self, store: &Store<'_>, args: &[Bytes]) -> Result<Reply> {
-        let mut scan = Scan { count: LIST_KEYS_MAX, ..Scan::at(0) };
+impl ListingCommand {
+    pub(crate) async fn run(
+        self,
+        store: &DatabaseHandle<'_>,
+        args: &[Bytes],
+    ) -> RedisResult<RespReply> {
+        let mut scan = KeyScan { count: LIST_KEYS_MAX, ..KeyScan::at(0) };
         match self {
-            Listing::Scan => {
-                scan = Scan::parse(args)?;
+            ListingCommand::Scan => {
+                scan = KeyScan::parse(args)?;
                 let page = scan.next_live(store).await?.unwrap_or_default();
-                Ok(Reply::array([Reply::text(scan.cursor.unwrap_or(0)), Reply::array(&page)]))
+                Ok(RespReply::array([
+                    RespReply::text(scan.cursor.unwrap_or(0)),
+                    RespReply::array(&page),
+                ]))
             }
-            Listing::Keys => {
+            ListingCommand::Keys => {
                 scan.pattern = Glob::new(&args[0])?;
                 let (mut keys, mut bytes, mut memory) =
-                    (Vec::new(), 0, store.door.budget.reserve());
+                    (Vec::new(), 0, store.gateway.budget.reserve());
                 while let Some(page) = scan.next_live(store).await? {
-                    bytes += page.iter().map(|key| key.len() + size_of::<Reply>()).sum::<usize>();
+                    bytes +=
+                        page.iter().map(|key| key.len() + size_of::<RespReply>()).sum::<usize>();
                     memory.resize(bytes)?;
-                    keys.extend(page.into_iter().map(Reply::Bulk));
+                    keys.extend(page.into_iter().map(RespReply::Bulk));
                 }
-                Ok(Reply::Array(keys))
+                Ok(RespReply::Array(keys))
             }
-            Listing::Count => {
+            ListingCommand::Count => {
                 let mut count = 0;
                 while let Some(page) = scan.next_live(store).await? {
                     count += page.len();
                 }
                 Ok(count.into())
             }
-            Listing::Random => random_key(store).await,
-            Listing::Flush => flush(store, scan, args).await,
-            Listing::Purge => purge(store, scan, integer(&args[0])?).await,
+            ListingCommand::Random => random_key(store).await,
+            ListingCommand::Flush => flush(store, scan, args).await,
+            ListingCommand::Purge => purge(store, scan, integer(&args[0])?).await,
         }
     }
 }
 
-/// One of the first keys behind a random position, or else behind the beginning.
-async fn random_key(store: &Store<'_>) -> Result<Reply> {
-    for mut scan in [Scan::at(rand::random_range(0..1 << 52)), Scan::at(0)] {
+/// Returns one of the first keys after a random ring position, wrapping around if there is none.
+async fn random_key(store: &DatabaseHandle<'_>) -> RedisResult<RespReply> {
+    for mut scan in [KeyScan::at(rand::random_range(0..1 << 52)), KeyScan::at(0)] {
         while let Some(page) = scan.next_live(store).await? {
             if let Some(key) = page.choose(&mut rand::rng()) {
                 return Ok(key.into());
             }
         }
     }
-    Ok(Reply::Null)
+    Ok(RespReply::Null)
 }
 
-/// Deletes key by key, expired ones too. A failure leaves some deleted, and repeating it is safe.
-async fn flush(store: &Store<'_>, mut scan: Scan<'_>, args: &[Bytes]) -> Result<Reply> {
+/// Deletes every key, including expired ones. A failure may leave some keys deleted; retrying is
+/// safe.
+async fn flush(
+    store: &DatabaseHandle<'_>,
+    mut scan: KeyScan<'_>,
+    args: &[Bytes],
+) -> RedisResult<RespReply> {
     if !args.iter().all(|mode| matches!(keyword(mode).as_str(), "SYNC" | "ASYNC")) {
-        return Err(Error::SYNTAX);
+        return Err(RedisError::SYNTAX);
     }
     while let Some(page) = scan.next_stored(store).await? {
         for keys in page.chunks(CHUNK_KEYS) {
-            let words = [&[Bytes::from("DEL")], keys].concat();
-            store.run(&Call::new(words, store.options.clone(), store.sequence)?).await?;
+            let argv = [&[Bytes::from("DEL")], keys].concat();
+            store.run(&CommandCall::new(argv, store.options.clone(), store.sequence)?).await?;
         }
     }
-    Ok(Reply::OK)
+    Ok(RespReply::OK)
 }
 
-/// Deletes the keys that expired at least so many seconds ago, and counts them.
-async fn purge(store: &Store<'_>, mut scan: Scan<'_>, seconds: u32) -> Result<Reply> {
-    let (by_ms, mut deleted) = (now_ms() - i64::from(seconds) * 1000, 0);
+/// Deletes the keys that expired at least `seconds` ago and returns their number.
+async fn purge(
+    store: &DatabaseHandle<'_>,
+    mut scan: KeyScan<'_>,
+    seconds: u32,
+) -> RedisResult<RespReply> {
+    let (cutoff_ms, mut deleted) = (now_ms() - i64::from(seconds) * 1000, 0);
     while let Some(page) = scan.next_stored(store).await? {
         for keys in page.chunks(CHUNK_KEYS) {
-            deleted += store.purge(keys, by_ms).await?;
+            deleted += store.purge(keys, cutoff_ms).await?;
         }
     }
     Ok(deleted.into())
 }
 
-impl<'a> Scan<'a> {
+impl<'a> KeyScan<'a> {
     fn at(cursor: u64) -> Self {
-        Scan { cursor: Some(cursor), count: 10, pattern: Glob::ALL, type_name: None }
+        KeyScan { cursor: Some(cursor), count: 10, pattern: Glob::ALL, type_name: None }
     }
 
     /// `cursor [MATCH pattern] [COUNT count] [TYPE type]`
-    pub(super) fn parse(args: &'a [Bytes]) -> Result<Self> {
-        let mut scan = Scan::at(integer(&args[0]).map_err(|_| Error::new("ERR invalid cursor"))?);
+    pub(super) fn parse(args: &'a [Bytes]) -> RedisResult<Self> {
+        let mut scan =
+            KeyScan::at(integer(&args[0]).map_err(|_| RedisError::new("ERR invalid cursor"))?);
         for option in args[1..].chunks(2) {
             match (keyword(&option[0]).as_str(), option.get(1)) {
                 ("MATCH", Some(pattern)) => scan.pattern = Glob::new(pattern)?,
                 ("COUNT", Some(count)) => scan.count = integer(count)?,
                 ("TYPE", Some(name)) => scan.type_name = Some(keyword(name).to_lowercase()),
-                _ => return Err(Error::SYNTAX),
+                _ => return Err(RedisError::SYNTAX),
             }
         }
         Ok(scan)
     }
 
-    /// The next page of keys that match the pattern, expired or not.
-    async fn next_stored(&mut self, store: &Store<'_>) -> Result<Option<Vec<Bytes>>> {
+    /// Returns the next page of keys that match the pattern, including expired ones.
+    async fn next_stored(&mut self, store: &DatabaseHandle<'_>) -> RedisResult<Option<Vec<Bytes>>> {
         let Some(cursor) = self.cursor else { return Ok(None) };
-        let page = store.door.client.keys_from(cursor, self.count, &store.options).await;
-        let (mut keys, next) = page.map_err(Error::of_read)?;
+        let page = store.gateway.client.keys_from(cursor, self.count, &store.options).await;
+        let (mut keys, next) = page.map_err(RedisError::from_read)?;
         self.cursor = (next != 0).then_some(next);
         keys.retain(|key| self.pattern.matches(key));
         Ok(Some(keys))
     }
 
-    async fn next_live(&mut self, store: &Store<'_>) -> Result<Option<Vec<Bytes>>> {
+    async fn next_live(&mut self, store: &DatabaseHandle<'_>) -> RedisResult<Option<Vec<Bytes>>> {
         let Some(stored) = self.next_stored(store).await? else { return Ok(None) };
         let mut live = Vec::new();
         for keys in stored.chunks(CHUNK_KEYS) {

@@ -1,6 +1,6 @@
-//! Commands about the server: INFO, CONFIG GET and COMMAND, as client libraries and monitoring tools read them.
+//! Server commands used by client libraries and monitoring tools: INFO, CONFIG GET and COMMAND.
 //!
-//! A figure that the door does not know is left out, not invented.
+//! Statistics that the gateway does not track are omitted.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -9,36 +9,36 @@ use atoll_wire::{Right, limits::VALUE_BYTES_MAX};
 use bytes::Bytes;
 
 use super::{
-    Action, Call, Command, KeysAt, Transaction,
+    CommandAction, CommandCall, CommandSpec, KeyPositions, TransactionCommand,
     table::{COMMANDS, find},
 };
 use crate::redis::{
     arguments::keyword,
-    error::{Error, Result},
+    error::{RedisError, RedisResult},
     glob::Glob,
-    reply::Reply,
-    session::Session,
+    reply::RespReply,
+    session::RedisSession,
     store::now_ms,
 };
 
-/// Clients choose their handshake and their commands by it.
+/// The reported Redis version, which clients use to select their handshake and commands.
 pub(super) const REDIS_VERSION: &str = "7.2.0";
 
-pub(super) fn ping(args: &[Bytes]) -> Result<Reply> {
+pub(super) fn ping(args: &[Bytes]) -> RedisResult<RespReply> {
     match args {
-        [] => Ok(Reply::Status("PONG")),
+        [] => Ok(RespReply::Status("PONG")),
         [message] => Ok(message.into()),
-        _ => Err(Error::arity("ping")),
+        _ => Err(RedisError::arity("ping")),
     }
 }
 
-pub(super) fn time(_: &[Bytes]) -> Result<Reply> {
+pub(super) fn time(_: &[Bytes]) -> RedisResult<RespReply> {
     let now_ms = now_ms();
-    Ok(Reply::array([now_ms / 1000, now_ms % 1000 * 1000].map(Reply::text)))
+    Ok(RespReply::array([now_ms / 1000, now_ms % 1000 * 1000].map(RespReply::text)))
 }
 
-pub(super) fn info(session: &mut Session<'_>, args: &[Bytes]) -> Result<Reply> {
-    let door = session.door;
+pub(super) fn info(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    let gateway = session.gateway;
     let all = format!(
         "# Server\nredis_version:{REDIS_VERSION}\natoll_version:{version}\nredis_mode:standalone\n\
          arch_bits:{bits}\nprocess_id:{pid}\nuptime_in_seconds:{uptime}\n\n\
@@ -54,11 +54,11 @@ pub(super) fn info(session: &mut Session<'_>, args: &[Bytes]) -> Result<Reply> {
         memory = resident_bytes().map_or(String::new(), |bytes| format!("used_memory:{bytes}\n")),
         bits = usize::BITS,
         pid = std::process::id(),
-        uptime = door.started.elapsed().as_secs(),
-        clients = door.closing.receiver_count(),
-        connections = door.connections_total.load(Relaxed),
-        commands = door.commands_total.load(Relaxed),
-        nodes = door.client.view().members().len(),
+        uptime = gateway.started.elapsed().as_secs(),
+        clients = gateway.closing.receiver_count(),
+        connections = gateway.connections_total.load(Relaxed),
+        commands = gateway.commands_total.load(Relaxed),
+        nodes = gateway.client.view().members().len(),
     );
     let is_wanted = |section: &&str| {
         args.is_empty()
@@ -68,79 +68,88 @@ pub(super) fn info(session: &mut Session<'_>, args: &[Bytes]) -> Result<Reply> {
             })
     };
     let wanted: String = all.split_inclusive("\n\n").filter(is_wanted).collect();
-    Ok(Reply::text(wanted.replace('\n', "\r\n")))
+    Ok(RespReply::text(wanted.replace('\n', "\r\n")))
 }
 
-/// Of the door's process, where the system tells it.
+/// Returns the resident memory of the gateway process, if the OS reports it.
 fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let kib = status.split_once("VmRSS:")?.1.split_whitespace().next()?;
     Some(kib.parse::<u64>().ok()? << 10)
 }
 
-pub(super) fn config(session: &mut Session<'_>, args: &[Bytes]) -> Result<Reply> {
+pub(super) fn config(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     let subcommand = keyword(&args[0]);
     if subcommand != "GET" || args.len() < 2 {
         return Err(unknown_subcommand(&subcommand, "GET"));
     }
-    let patterns: Vec<_> = args[1..].iter().map(|word| Glob::new(word)).collect::<Result<_>>()?;
+    let patterns: Vec<_> =
+        args[1..].iter().map(|arg| Glob::new(arg)).collect::<RedisResult<_>>()?;
     let settings = [
-        ("appendonly", Reply::text("yes")),
-        ("databases", Reply::text(session.door.databases.len())),
-        ("maxclients", Reply::text(CONNECTIONS_MAX)),
-        ("maxmemory", Reply::text(0)),
-        ("maxmemory-policy", Reply::text("noeviction")),
-        ("proto-max-bulk-len", Reply::text(VALUE_BYTES_MAX)),
-        ("save", Reply::text("")),
-        ("timeout", Reply::text(0)),
+        ("appendonly", RespReply::text("yes")),
+        ("databases", RespReply::text(session.gateway.databases.len())),
+        ("maxclients", RespReply::text(CONNECTIONS_MAX)),
+        ("maxmemory", RespReply::text(0)),
+        ("maxmemory-policy", RespReply::text("noeviction")),
+        ("proto-max-bulk-len", RespReply::text(VALUE_BYTES_MAX)),
+        ("save", RespReply::text("")),
+        ("timeout", RespReply::text(0)),
     ];
     let is_wanted = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
-    Ok(Reply::map(settings.into_iter().filter(|(name, _)| is_wanted(name))))
+    Ok(RespReply::map(settings.into_iter().filter(|(name, _)| is_wanted(name))))
 }
 
-/// Without DOCS redis-cli falls back to its built-in help.
-pub(super) fn command(args: &[Bytes]) -> Result<Reply> {
-    let subcommand = args.first().map_or("INFO".into(), |word| keyword(word));
+/// Handles COMMAND. DOCS is not supported, so redis-cli falls back to its built-in help.
+pub(super) fn command(args: &[Bytes]) -> RedisResult<RespReply> {
+    let subcommand = args.first().map_or("INFO".into(), |arg| keyword(arg));
     match (subcommand.as_str(), args.get(1..).unwrap_or_default()) {
-        ("INFO", []) => Ok(Reply::array(COMMANDS.iter().map(describe))),
-        ("INFO", names) => Ok(Reply::array(names.iter().map(|name| find(name).ok().map(describe)))),
+        ("INFO", []) => Ok(RespReply::array(COMMANDS.iter().map(describe))),
+        ("INFO", names) => {
+            Ok(RespReply::array(names.iter().map(|name| find(name).ok().map(describe))))
+        }
         ("COUNT", []) => Ok(COMMANDS.len().into()),
-        ("LIST", []) => Ok(Reply::array(COMMANDS.iter().map(name))),
-        ("GETKEYS", words) => {
-            Ok(Reply::array(Call::new(words.to_vec(), Default::default(), 0)?.keys()))
+        ("LIST", []) => Ok(RespReply::array(COMMANDS.iter().map(name))),
+        ("GETKEYS", argv) => {
+            Ok(RespReply::array(CommandCall::new(argv.to_vec(), Default::default(), 0)?.keys()))
         }
         (other, _) => Err(unknown_subcommand(other, "INFO, COUNT, LIST and GETKEYS")),
     }
 }
 
-/// Name, arity, flags, first key, last key, step; then ACL categories, tips, key specifications and subcommands, all empty.
-fn describe(command: &Command) -> Reply {
+/// Returns the COMMAND INFO entry: name, arity, flags, first key, last key and step, followed by
+/// empty ACL categories, tips, key specifications and subcommands.
+fn describe(command: &CommandSpec) -> RespReply {
     let mut flags = Vec::from_iter(command.right().map(|right| match right {
-        Right::Read => Reply::Status("readonly"),
-        Right::Write | Right::Manage => Reply::Status("write"),
+        Right::Read => RespReply::Status("readonly"),
+        Right::Write | Right::Manage => RespReply::Status("write"),
     }));
     let positions = match command.action {
-        Action::Data(_, KeysAt::First, _) => [1, 1, 1],
-        Action::Data(_, KeysAt::FirstTwo, _) => [1, 2, 1],
-        Action::Data(_, KeysAt::All, _) | Action::Transaction(Transaction::Watch) => [1, -1, 1],
-        Action::Data(_, KeysAt::EveryOther, _) => [1, -1, 2],
-        Action::Data(_, KeysAt::Counted(_), _) => {
-            flags.push(Reply::Status("movablekeys"));
+        CommandAction::Data(_, KeyPositions::First, _) => [1, 1, 1],
+        CommandAction::Data(_, KeyPositions::FirstTwo, _) => [1, 2, 1],
+        CommandAction::Data(_, KeyPositions::All, _)
+        | CommandAction::Transaction(TransactionCommand::Watch) => [1, -1, 1],
+        CommandAction::Data(_, KeyPositions::EveryOther, _) => [1, -1, 2],
+        CommandAction::Data(_, KeyPositions::Counted(_), _) => {
+            flags.push(RespReply::Status("movablekeys"));
             [0; 3]
         }
         _ => [0; 3],
     };
-    let mut parts = vec![name(command), Reply::Integer(command.arity.into()), Reply::Set(flags)];
-    parts.extend(positions.map(Reply::Integer));
-    parts.resize_with(10, || Reply::Array(Vec::new()));
-    Reply::Array(parts)
+    let mut parts =
+        vec![name(command), RespReply::Integer(command.arity.into()), RespReply::Set(flags)];
+    parts.extend(positions.map(RespReply::Integer));
+    parts.resize_with(10, || RespReply::Array(Vec::new()));
+    RespReply::Array(parts)
 }
 
-fn name(command: &Command) -> Reply {
-    Reply::text(command.name.to_lowercase())
+fn name(command: &CommandSpec) -> RespReply {
+    RespReply::text(command.name.to_lowercase())
 }
 
-pub(super) fn unknown_subcommand(name: &str, known: &str) -> Error {
-    format!("ERR unknown subcommand or wrong number of arguments for '{name}'; Atoll has {known}")
-        .into()
+pub(super) fn unknown_subcommand(name: &str, supported: &str) -> RedisError {
+    format!(
+        "ERR unknown subcommand or wrong number of arguments for '{name}'; Atoll supports \
+             {supported}"
+    )
+    .into()
 }

@@ -1,4 +1,5 @@
-//! Commands on sorted sets. They are stored by member and sorted for each command, which is cheap at a thousand members.
+//! Commands on sorted sets. They are stored by member and sorted for each command, which is cheap
+//! at a thousand members.
 
 use std::cmp::Ordering;
 
@@ -7,37 +8,39 @@ use bytes::Bytes;
 use super::{collections::with_values, strings::index_range};
 use crate::redis::{
     arguments::{float, integer, keyword, pairs},
-    error::{Error, Result},
-    keys::{Collection::SortedSet, Elements, Keys},
-    reply::Reply,
+    error::{RedisError, RedisResult},
+    keys::{CollectionType::SortedSet, Elements, KeySet},
+    reply::RespReply,
 };
 
 /// A member and its score as text.
-type Member<'a> = (&'a Bytes, &'a Bytes);
+type ScoredMember<'a> = (&'a Bytes, &'a Bytes);
 
-/// What the bounds of a range are compared with.
+/// The attribute that the bounds of a range refer to.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum By {
+pub(super) enum RangeBy {
     Rank,
     Score,
     Name,
 }
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] score member...`
-pub(super) fn zadd(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+pub(super) fn zadd(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     const OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
-    let words = args[1..].iter().map(|word| keyword(word));
-    let options = Vec::from_iter(words.take_while(|word| OPTIONS.contains(&word.as_str())));
-    let [nx, xx, gt, lt, ch, incr] = OPTIONS.map(|name| options.iter().any(|word| word == name));
+    let argv = args[1..].iter().map(|arg| keyword(arg));
+    let options = Vec::from_iter(argv.take_while(|arg| OPTIONS.contains(&arg.as_str())));
+    let [nx, xx, gt, lt, ch, incr] = OPTIONS.map(|name| options.iter().any(|arg| arg == name));
     let members = &args[1 + options.len()..];
     if incr {
-        return Err(Error::refused("ZADD INCR is refused: use ZINCRBY in a strong bucket"));
+        return Err(RedisError::unsupported(
+            "ZADD INCR is not supported: use ZINCRBY in a strong bucket",
+        ));
     }
     if members.is_empty() || (nx && (xx || gt || lt)) || (gt && lt) {
-        return Err(Error::SYNTAX);
+        return Err(RedisError::SYNTAX);
     }
     if let Some(option) = options.first() {
-        keys.need_order(&format!("ZADD {option}"))?;
+        keys.require_strong(&format!("ZADD {option}"))?;
     }
     let (slot, mut written, mut changed) = (keys.at_mut(&args[0]), Elements::new(), 0);
     for (new, name) in pairs(members, "zadd")? {
@@ -49,91 +52,91 @@ pub(super) fn zadd(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
         }
     }
     let added = slot.insert(SortedSet, written)?;
-    Ok(Reply::from(if ch { changed } else { added }))
+    Ok(RespReply::from(if ch { changed } else { added }))
 }
 
-pub(super) fn zincrby(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+pub(super) fn zincrby(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     let slot = keys.at_mut(&args[0]);
     let sum = float(&args[1])? + slot.elements(SortedSet)?.get(&args[2]).map_or(0.0, score);
     if sum.is_nan() {
-        return Err(Error::new("ERR resulting score is not a number (NaN)"));
+        return Err(RedisError::new("ERR resulting score is not a number (NaN)"));
     }
     slot.insert(SortedSet, [(args[2].clone(), text(sum))].into())?;
-    Ok(Reply::Double(text(sum)))
+    Ok(RespReply::Double(text(sum)))
 }
 
-pub(super) fn zscore(keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
-    Ok(keys.at(&args[0]).elements(SortedSet)?.get(&args[1]).cloned().map(Reply::Double).into())
+pub(super) fn zscore(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    Ok(keys.at(&args[0]).elements(SortedSet)?.get(&args[1]).cloned().map(RespReply::Double).into())
 }
 
-pub(super) fn zrank(keys: &Keys<'_>, args: &[Bytes], reverse: bool) -> Result<Reply> {
+pub(super) fn zrank(keys: &KeySet<'_>, args: &[Bytes], reverse: bool) -> RedisResult<RespReply> {
     let members = sorted(keys.at(&args[0]).elements(SortedSet)?, reverse);
     let rank = members.iter().position(|(name, _)| **name == args[1]);
     let with_score =
-        |rank: usize| Reply::array([rank.into(), Reply::Double(members[rank].1.clone())]);
+        |rank: usize| RespReply::array([rank.into(), RespReply::Double(members[rank].1.clone())]);
     match &args[2..] {
         [] => Ok(rank.into()),
-        [with] if keyword(with) == "WITHSCORE" => Ok(rank.map_or(Reply::NullArray, with_score)),
-        _ => Err(Error::SYNTAX),
+        [with] if keyword(with) == "WITHSCORE" => Ok(rank.map_or(RespReply::NullArray, with_score)),
+        _ => Err(RedisError::SYNTAX),
     }
 }
 
-impl By {
+impl RangeBy {
     /// `key from to [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
     pub(super) fn range(
         mut self,
-        keys: &Keys<'_>,
+        keys: &KeySet<'_>,
         args: &[Bytes],
         mut reverse: bool,
-    ) -> Result<Reply> {
+    ) -> RedisResult<RespReply> {
         let (mut with_scores, mut limit) = (false, None);
-        let mut words = args[3..].iter();
-        while let Some(option) = words.next() {
+        let mut argv = args[3..].iter();
+        while let Some(option) = argv.next() {
             // a negative offset skips everything, a negative count takes everything
-            let mut number = || -> Result<usize> {
-                Ok(integer::<i64>(words.next().ok_or(Error::SYNTAX)?)?
+            let mut number = || -> RedisResult<usize> {
+                Ok(integer::<i64>(argv.next().ok_or(RedisError::SYNTAX)?)?
                     .try_into()
                     .unwrap_or(usize::MAX))
             };
             match keyword(option).as_str() {
-                "BYSCORE" => self = By::Score,
-                "BYLEX" => self = By::Name,
+                "BYSCORE" => self = RangeBy::Score,
+                "BYLEX" => self = RangeBy::Name,
                 "REV" => reverse = true,
                 "WITHSCORES" => with_scores = true,
                 "LIMIT" => limit = Some((number()?, number()?)),
-                _ => return Err(Error::SYNTAX),
+                _ => return Err(RedisError::SYNTAX),
             }
         }
-        if (self == By::Rank && limit.is_some()) || (self == By::Name && with_scores) {
-            return Err(Error::SYNTAX);
+        if (self == RangeBy::Rank && limit.is_some()) || (self == RangeBy::Name && with_scores) {
+            return Err(RedisError::SYNTAX);
         }
         let (offset, count) = limit.unwrap_or((0, usize::MAX));
         let members = self.select(keys, args, reverse)?.into_iter().skip(offset).take(count);
         Ok(match with_scores {
-            true => Reply::Pairs(with_values(SortedSet, members)),
-            false => Reply::array(members.map(|(name, _)| name)),
+            true => RespReply::Pairs(with_values(SortedSet, members)),
+            false => RespReply::array(members.map(|(name, _)| name)),
         })
     }
 
-    pub(super) fn count(self, keys: &Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+    pub(super) fn count(self, keys: &KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
         Ok(self.select(keys, args, false)?.len().into())
     }
 
-    pub(super) fn remove(self, keys: &mut Keys<'_>, args: &[Bytes]) -> Result<Reply> {
+    pub(super) fn remove(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
         let members = self.select(keys, args, false)?;
         let names: Vec<Bytes> = members.into_iter().map(|(name, _)| name.clone()).collect();
         Ok(keys.at_mut(&args[0]).remove(SortedSet, &names)?.into())
     }
 
-    /// The members that `key from to` names, in order.
+    /// Returns the members in the range `key from to`, in order.
     fn select<'a>(
         self,
-        keys: &'a Keys<'_>,
+        keys: &'a KeySet<'_>,
         args: &[Bytes],
         reverse: bool,
-    ) -> Result<Vec<Member<'a>>> {
+    ) -> RedisResult<Vec<ScoredMember<'a>>> {
         let mut members = sorted(keys.at(&args[0]).elements(SortedSet)?, reverse);
-        if self == By::Rank {
+        if self == RangeBy::Rank {
             return Ok(members[index_range(&args[1], &args[2], members.len())?].to_vec());
         }
         let onward = if reverse { Ordering::Less } else { Ordering::Greater };
@@ -141,7 +144,7 @@ impl By {
             let is_inside =
                 |side: Ordering| side == inward || (side.is_eq() && !bound.starts_with(b"("));
             match (self, &bound[..]) {
-                (By::Score, [b'(', number @ ..] | number) => {
+                (RangeBy::Score, [b'(', number @ ..] | number) => {
                     let number = float(number)? + 0.0; // -0 becomes 0
                     members.retain(|member| is_inside(score(member.1).total_cmp(&number)));
                 }
@@ -150,15 +153,15 @@ impl By {
                 (_, [b'(' | b'[', name @ ..]) => {
                     members.retain(|member| is_inside(member.0[..].cmp(name)))
                 }
-                _ => return Err(Error::new("ERR min or max not valid string range item")),
+                _ => return Err(RedisError::new("ERR min or max not valid string range item")),
             }
         }
         Ok(members)
     }
 }
 
-/// By score. The sort is stable, so equal scores stay in the order of their names.
-fn sorted(elements: &Elements, reverse: bool) -> Vec<Member<'_>> {
+/// Sorts the members by score. The sort is stable, so equal scores remain ordered by name.
+fn sorted(elements: &Elements, reverse: bool) -> Vec<ScoredMember<'_>> {
     let mut scored: Vec<_> = elements.iter().map(|member| (score(member.1), member)).collect();
     scored.sort_by(|(a, _), (b, _)| a.total_cmp(b));
     if reverse {
@@ -167,7 +170,8 @@ fn sorted(elements: &Elements, reverse: bool) -> Vec<Member<'_>> {
     scored.into_iter().map(|(_, member)| member).collect()
 }
 
-/// Another client of the bucket may have stored something that is no number. It counts as 0.
+/// Parses a score. A non-numeric value, which another client of the bucket may have stored, counts
+/// as 0.
 fn score(text: &Bytes) -> f64 {
     float(text).unwrap_or(0.0)
 }

@@ -3,39 +3,39 @@
 use std::{collections::HashMap, sync::LazyLock};
 
 use super::{
-    Access::{self, Ordered, Read, Write},
-    Action::{self, Open, Session, Stateless},
-    Command,
-    KeysAt::{self, All, Counted, EveryOther, First, FirstTwo},
-    OnKeys, Transaction, client,
+    CommandAction::{self, Session, Stateless, Unauthenticated},
+    CommandSpec, DataHandler,
+    KeyAccess::{self, Ordered, Read, Write},
+    KeyPositions::{self, All, Counted, EveryOther, First, FirstTwo},
+    TransactionCommand, client,
     collections::{
         self,
-        Algebra::{Difference, Intersection, Union},
+        SetOperation::{Difference, Intersection, Union},
     },
-    expiry::{self, Time},
-    listing::Listing,
+    expiry::{self, ExpiryFormat},
+    listing::ListingCommand,
     locks, server,
-    sorted_sets::{self, By},
+    sorted_sets::{self, RangeBy},
     strings,
 };
 use crate::redis::{
     arguments::{integer, keyword},
-    error::{Error, Result},
-    keys::Collection::{Hash, Set, SortedSet},
-    reply::Reply,
+    error::{RedisError, RedisResult},
+    keys::CollectionType::{Hash, Set, SortedSet},
+    reply::RespReply,
 };
 
-/// In the closures `k` are the keys in memory and `a` the arguments.
+/// All supported commands. In the closures, `k` is the loaded keys and `a` is the arguments.
 #[rustfmt::skip]
-pub(super) static COMMANDS: &[Command] = &[
+pub(super) static COMMANDS: &[CommandSpec] = &[
     data("GET", 2, Read, First, |k, a| Ok(k.at(&a[0]).string()?.into())),
     data("MGET", -2, Read, All, strings::mget),
     data("STRLEN", 2, Read, First, |k, a| Ok(strings::bytes(k, &a[0])?.len().into())),
     data("GETRANGE", 4, Read, First, strings::getrange),
     data("SUBSTR", 4, Read, First, strings::getrange),
     data("SET", -3, Write, First, strings::set),
-    data("SETEX", 4, Write, First, |k, a| strings::setex(k, a, Time::EX)),
-    data("PSETEX", 4, Write, First, |k, a| strings::setex(k, a, Time::PX)),
+    data("SETEX", 4, Write, First, |k, a| strings::setex(k, a, ExpiryFormat::EX)),
+    data("PSETEX", 4, Write, First, |k, a| strings::setex(k, a, ExpiryFormat::PX)),
     data("MSET", -3, Write, EveryOther, strings::mset),
     data("GETEX", -2, Write, First, expiry::getex),
     data("INCR", 2, Write, First, |k, a| strings::incr(k, a, 1)),
@@ -63,14 +63,14 @@ pub(super) static COMMANDS: &[Command] = &[
     data("SPOP", -2, Ordered, First, collections::spop),
 
     data("HSET", -4, Write, First, collections::hset),
-    data("HMSET", -4, Write, First, |k, a| collections::hset(k, a).map(|_| Reply::OK)),
+    data("HMSET", -4, Write, First, |k, a| collections::hset(k, a).map(|_| RespReply::OK)),
     data("HINCRBY", 4, Write, First, collections::hincrby),
     data("HDEL", -3, Write, First, |k, a| collections::remove(k, a, Hash)),
     data("HGET", 3, Read, First, |k, a| Ok(k.at(&a[0]).elements(Hash)?.get(&a[1]).into())),
     data("HMGET", -3, Read, First, |k, a| collections::values(k, a, Hash)),
     data("HGETALL", 2, Read, First, collections::hgetall),
-    data("HKEYS", 2, Read, First, |k, a| Ok(Reply::array(k.at(&a[0]).elements(Hash)?.keys()))),
-    data("HVALS", 2, Read, First, |k, a| Ok(Reply::array(k.at(&a[0]).elements(Hash)?.values()))),
+    data("HKEYS", 2, Read, First, |k, a| Ok(RespReply::array(k.at(&a[0]).elements(Hash)?.keys()))),
+    data("HVALS", 2, Read, First, |k, a| Ok(RespReply::array(k.at(&a[0]).elements(Hash)?.values()))),
     data("HLEN", 2, Read, First, |k, a| collections::len(k, a, Hash)),
     data("HEXISTS", 3, Read, First, |k, a| collections::contains(k, a, Hash)),
     data("HSTRLEN", 3, Read, First, collections::hstrlen),
@@ -80,22 +80,22 @@ pub(super) static COMMANDS: &[Command] = &[
 
     data("ZADD", -4, Write, First, sorted_sets::zadd),
     data("ZREM", -3, Write, First, |k, a| collections::remove(k, a, SortedSet)),
-    data("ZREMRANGEBYRANK", 4, Write, First, |k, a| By::Rank.remove(k, a)),
-    data("ZREMRANGEBYSCORE", 4, Write, First, |k, a| By::Score.remove(k, a)),
-    data("ZREMRANGEBYLEX", 4, Write, First, |k, a| By::Name.remove(k, a)),
+    data("ZREMRANGEBYRANK", 4, Write, First, |k, a| RangeBy::Rank.remove(k, a)),
+    data("ZREMRANGEBYSCORE", 4, Write, First, |k, a| RangeBy::Score.remove(k, a)),
+    data("ZREMRANGEBYLEX", 4, Write, First, |k, a| RangeBy::Name.remove(k, a)),
     data("ZCARD", 2, Read, First, |k, a| collections::len(k, a, SortedSet)),
     data("ZSCORE", 3, Read, First, sorted_sets::zscore),
     data("ZMSCORE", -3, Read, First, |k, a| collections::values(k, a, SortedSet)),
     data("ZRANK", -3, Read, First, |k, a| sorted_sets::zrank(k, a, false)),
     data("ZREVRANK", -3, Read, First, |k, a| sorted_sets::zrank(k, a, true)),
-    data("ZCOUNT", 4, Read, First, |k, a| By::Score.count(k, a)),
-    data("ZLEXCOUNT", 4, Read, First, |k, a| By::Name.count(k, a)),
-    data("ZRANGE", -4, Read, First, |k, a| By::Rank.range(k, a, false)),
-    data("ZREVRANGE", -4, Read, First, |k, a| By::Rank.range(k, a, true)),
-    data("ZRANGEBYSCORE", -4, Read, First, |k, a| By::Score.range(k, a, false)),
-    data("ZREVRANGEBYSCORE", -4, Read, First, |k, a| By::Score.range(k, a, true)),
-    data("ZRANGEBYLEX", -4, Read, First, |k, a| By::Name.range(k, a, false)),
-    data("ZREVRANGEBYLEX", -4, Read, First, |k, a| By::Name.range(k, a, true)),
+    data("ZCOUNT", 4, Read, First, |k, a| RangeBy::Score.count(k, a)),
+    data("ZLEXCOUNT", 4, Read, First, |k, a| RangeBy::Name.count(k, a)),
+    data("ZRANGE", -4, Read, First, |k, a| RangeBy::Rank.range(k, a, false)),
+    data("ZREVRANGE", -4, Read, First, |k, a| RangeBy::Rank.range(k, a, true)),
+    data("ZRANGEBYSCORE", -4, Read, First, |k, a| RangeBy::Score.range(k, a, false)),
+    data("ZREVRANGEBYSCORE", -4, Read, First, |k, a| RangeBy::Score.range(k, a, true)),
+    data("ZRANGEBYLEX", -4, Read, First, |k, a| RangeBy::Name.range(k, a, false)),
+    data("ZREVRANGEBYLEX", -4, Read, First, |k, a| RangeBy::Name.range(k, a, true)),
     data("ZRANDMEMBER", -2, Read, First, |k, a| collections::random(k, a, SortedSet)),
     data("ZSCAN", -3, Read, First, |k, a| collections::scan(k, a, SortedSet)),
     data("ZINCRBY", 4, Ordered, First, sorted_sets::zincrby),
@@ -104,94 +104,104 @@ pub(super) static COMMANDS: &[Command] = &[
     data("UNLINK", -2, Write, All, expiry::del),
     data("EXISTS", -2, Read, All, expiry::exists),
     data("TOUCH", -2, Read, All, expiry::exists),
-    data("TYPE", 2, Read, First, |k, a| Ok(Reply::Status(k.at(&a[0]).type_name()))),
-    data("EXPIRE", -3, Write, First, |k, a| Time::EX.expire(k, a)),
-    data("PEXPIRE", -3, Write, First, |k, a| Time::PX.expire(k, a)),
-    data("EXPIREAT", -3, Write, First, |k, a| Time::EXAT.expire(k, a)),
-    data("PEXPIREAT", -3, Write, First, |k, a| Time::PXAT.expire(k, a)),
-    data("TTL", 2, Read, First, |k, a| Time::EX.ttl(k, a)),
-    data("PTTL", 2, Read, First, |k, a| Time::PX.ttl(k, a)),
-    data("EXPIRETIME", 2, Read, First, |k, a| Time::EXAT.ttl(k, a)),
-    data("PEXPIRETIME", 2, Read, First, |k, a| Time::PXAT.ttl(k, a)),
+    data("TYPE", 2, Read, First, |k, a| Ok(RespReply::Status(k.at(&a[0]).type_name()))),
+    data("EXPIRE", -3, Write, First, |k, a| ExpiryFormat::EX.expire(k, a)),
+    data("PEXPIRE", -3, Write, First, |k, a| ExpiryFormat::PX.expire(k, a)),
+    data("EXPIREAT", -3, Write, First, |k, a| ExpiryFormat::EXAT.expire(k, a)),
+    data("PEXPIREAT", -3, Write, First, |k, a| ExpiryFormat::PXAT.expire(k, a)),
+    data("TTL", 2, Read, First, |k, a| ExpiryFormat::EX.ttl(k, a)),
+    data("PTTL", 2, Read, First, |k, a| ExpiryFormat::PX.ttl(k, a)),
+    data("EXPIRETIME", 2, Read, First, |k, a| ExpiryFormat::EXAT.ttl(k, a)),
+    data("PEXPIRETIME", 2, Read, First, |k, a| ExpiryFormat::PXAT.ttl(k, a)),
     data("PERSIST", 2, Write, First, expiry::persist),
     data("RENAME", 3, Ordered, FirstTwo, expiry::rename),
-    other("SCAN", -2, Action::Listing(Listing::Scan)),
-    other("KEYS", 2, Action::Listing(Listing::Keys)),
-    other("RANDOMKEY", 1, Action::Listing(Listing::Random)),
-    other("DBSIZE", 1, Action::Listing(Listing::Count)),
-    other("FLUSHDB", -1, Action::Listing(Listing::Flush)),
-    other("ATOLL.PURGE", 2, Action::Listing(Listing::Purge)),
+    other("SCAN", -2, CommandAction::Listing(ListingCommand::Scan)),
+    other("KEYS", 2, CommandAction::Listing(ListingCommand::Keys)),
+    other("RANDOMKEY", 1, CommandAction::Listing(ListingCommand::Random)),
+    other("DBSIZE", 1, CommandAction::Listing(ListingCommand::Count)),
+    other("FLUSHDB", -1, CommandAction::Listing(ListingCommand::Flush)),
+    other("ATOLL.PURGE", 2, CommandAction::Listing(ListingCommand::Purge)),
 
     data("DELIFEQ", 3, Ordered, First, |k, a| Ok(locks::release(k, &a[0], &a[1])?.into())),
     data("EVAL", -3, Ordered, Counted(1), locks::eval),
     data("EVALSHA", -3, Ordered, Counted(1), locks::eval),
-    other("MULTI", 1, Action::Transaction(Transaction::Multi)),
-    other("EXEC", 1, Action::Transaction(Transaction::Exec)),
-    other("DISCARD", 1, Action::Transaction(Transaction::Discard)),
-    other("WATCH", -2, Action::Transaction(Transaction::Watch)),
+    other("MULTI", 1, CommandAction::Transaction(TransactionCommand::Multi)),
+    other("EXEC", 1, CommandAction::Transaction(TransactionCommand::Exec)),
+    other("DISCARD", 1, CommandAction::Transaction(TransactionCommand::Discard)),
+    other("WATCH", -2, CommandAction::Transaction(TransactionCommand::Watch)),
     other("UNWATCH", 1, Session(client::unwatch)),
 
-    other("AUTH", -2, Open(client::auth)),
-    other("HELLO", -1, Open(client::hello)),
-    other("RESET", 1, Open(client::reset)),
-    other("QUIT", -1, Open(client::quit)),
+    other("AUTH", -2, Unauthenticated(client::auth)),
+    other("HELLO", -1, Unauthenticated(client::hello)),
+    other("RESET", 1, Unauthenticated(client::reset)),
+    other("QUIT", -1, Unauthenticated(client::quit)),
     other("SELECT", 2, Session(client::select)),
     other("CLIENT", -2, Session(client::client)),
     other("WAIT", 3, Session(client::wait)),
-    other("ATOLL.USE", -1, Session(client::choose)),
+    other("ATOLL.USE", -1, Session(client::use_options)),
     other("ATOLL.RECEIPT", 1, Session(client::receipt)),
     other("PING", -1, Stateless(server::ping)),
-    other("ECHO", 2, Stateless(|a| Ok(Reply::from(&a[0])))),
+    other("ECHO", 2, Stateless(|a| Ok(RespReply::from(&a[0])))),
     other("TIME", 1, Stateless(server::time)),
     other("COMMAND", -1, Stateless(server::command)),
     other("INFO", -1, Session(server::info)),
     other("CONFIG", -2, Session(server::config)),
 ];
 
-/// Commands of Redis that no database offers, by the reason.
-const REFUSED: &[(&str, &str)] = &[
+/// Unsupported Redis commands, grouped by reason.
+const UNSUPPORTED: &[(&str, &str)] = &[
     (
-        "there are no lists or streams; `atoll log` keeps an ordered log",
+        "Atoll has no lists or streams; use `atoll log` for an ordered log",
         "LPUSH RPUSH LPUSHX RPUSHX LPOP RPOP LMPOP LRANGE LLEN LINDEX LINSERT LSET LREM LTRIM LPOS \
          LMOVE RPOPLPUSH XADD XREAD XREADGROUP XRANGE XREVRANGE XLEN XDEL XTRIM XGROUP XACK XINFO",
     ),
     (
-        "there is no pub/sub and nothing blocks; `atoll watch` follows a key",
+        "Atoll has no pub/sub or blocking commands; use `atoll watch` to follow a key",
         "PUBLISH SUBSCRIBE PSUBSCRIBE SSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE PUBSUB MONITOR BLPOP \
          BRPOP BLMPOP BLMOVE BRPOPLPUSH BZPOPMIN BZPOPMAX BZMPOP",
     ),
     (
-        "it needs one order of all writes; read and write under WATCH and MULTI in a strong bucket",
+        "it requires totally ordered writes; use WATCH and MULTI in a strong bucket",
         "SETRANGE INCRBYFLOAT HINCRBYFLOAT RENAMENX SMOVE SINTERSTORE SUNIONSTORE SDIFFSTORE \
          ZINTERSTORE ZUNIONSTORE ZDIFFSTORE ZRANGESTORE ZPOPMIN ZPOPMAX SETBIT",
     ),
-    ("there is no Lua; use WATCH and MULTI in a strong bucket", "SCRIPT FUNCTION FCALL"),
+    ("Atoll does not run Lua; use WATCH and MULTI in a strong bucket", "SCRIPT FUNCTION FCALL"),
     (
-        "the command line `atoll` manages nodes, buckets, tokens and backups",
+        "use the `atoll` CLI to manage nodes, buckets, tokens and backups",
         "ACL CLUSTER REPLICAOF SLAVEOF FAILOVER SAVE BGSAVE SHUTDOWN FLUSHALL SWAPDB",
     ),
 ];
 
-pub(super) fn find(name: &[u8]) -> Result<&'static Command> {
-    static BY_NAME: LazyLock<HashMap<&str, &Command>> =
+pub(super) fn find(name: &[u8]) -> RedisResult<&'static CommandSpec> {
+    static BY_NAME: LazyLock<HashMap<&str, &CommandSpec>> =
         LazyLock::new(|| COMMANDS.iter().map(|command| (command.name, command)).collect());
     let name = keyword(name);
     BY_NAME.get(name.as_str()).copied().ok_or_else(|| {
-        match REFUSED.iter().find(|(_, names)| names.split(' ').any(|refused| refused == name)) {
-            Some((why, _)) => Error::refused(format!("{name} is refused: {why}")),
-            None => {
-                format!("ERR unknown command '{name}'; docs/redis.md lists Atoll's commands").into()
+        match UNSUPPORTED.iter().find(|(_, names)| names.split(' ').any(|refused| refused == name))
+        {
+            Some((reason, _)) => {
+                RedisError::unsupported(format!("{name} is not supported: {reason}"))
             }
+            None => format!(
+                "ERR unknown command '{name}'; see docs/redis.md for the supported commands"
+            )
+            .into(),
         }
     })
 }
 
-const fn data(name: &'static str, arity: i8, access: Access, at: KeysAt, run: OnKeys) -> Command {
-    Command { name, arity, action: Action::Data(access, at, run) }
+const fn data(
+    name: &'static str,
+    arity: i8,
+    access: KeyAccess,
+    positions: KeyPositions,
+    run: DataHandler,
+) -> CommandSpec {
+    CommandSpec { name, arity, action: CommandAction::Data(access, positions, run) }
 }
 
-const fn other(name: &'static str, arity: i8, action: Action) -> Command {
-    Command { name, arity, action }
+const fn other(name: &'static str, arity: i8, action: CommandAction) -> CommandSpec {
+    CommandSpec { name, arity, action }
 }
 
 #[cfg(test)]
@@ -201,34 +211,37 @@ mod tests {
     use rand::{Rng as _, SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
 
     use super::*;
-    use crate::redis::{commands::Call, keys::Keys};
+    use crate::redis::{commands::CommandCall, keys::KeySet};
 
     #[test]
-    fn the_manual_names_every_command() {
+    fn manual_lists_every_command() {
         let manual = include_str!("../../../../../docs/redis.md");
-        let words: Vec<&str> = manual.split([' ', '`', ',']).collect();
-        let refused = REFUSED.iter().flat_map(|(_, names)| names.split(' '));
+        let argv: Vec<&str> = manual.split([' ', '`', ',']).collect();
+        let refused = UNSUPPORTED.iter().flat_map(|(_, names)| names.split(' '));
         for name in COMMANDS.iter().map(|command| command.name).chain(refused) {
-            assert!(words.contains(&name), "{name}");
+            assert!(argv.contains(&name), "{name}");
         }
     }
 
-    /// Whatever its arguments, a command does not panic, touches only the keys that the table names, and edits none if it
-    /// fails or is listed as a read.
+    /// For any arguments, a command does not panic, accesses only the keys declared in the table,
+    /// and edits none if it fails or is declared as a read.
     #[test]
-    fn commands_keep_to_their_rows() {
-        let words = "0 1 2 0 1 2 0 1 2 -1 -3 a  9223372036854775807 -9223372036854775808 inf -inf nan (1 [a - + * NX XX GT \
+    fn commands_access_only_their_declared_keys() {
+        let argv = "0 1 2 0 1 2 0 1 2 -1 -3 a  9223372036854775807 -9223372036854775808 inf -inf nan (1 [a - + * NX XX GT \
                      GET EX PXAT KEEPTTL IFEQ LIMIT COUNT MATCH WITHVALUES WITHSCORES BYSCORE BYLEX REV INCR CH";
-        let words: Vec<&str> = words.split(' ').collect();
+        let argv: Vec<&str> = argv.split(' ').collect();
         let mut rng = SmallRng::seed_from_u64(1);
         let mut stored = HashMap::new();
         for _ in 0..300_000 {
             let mut line = vec![COMMANDS.choose(&mut rng).unwrap().name];
-            line.extend((0..rng.random_range(0..7)).map(|_| words.choose(&mut rng).unwrap()));
-            let call =
-                Call::new(line.iter().copied().map(Bytes::from).collect(), Options::default(), 0);
-            let Some(call) = call.ok().filter(Call::is_on_data) else { continue };
-            let mut keys = Keys { slots: Default::default(), now_ms: 1, unordered: None };
+            line.extend((0..rng.random_range(0..7)).map(|_| argv.choose(&mut rng).unwrap()));
+            let call = CommandCall::new(
+                line.iter().copied().map(Bytes::from).collect(),
+                Options::default(),
+                0,
+            );
+            let Some(call) = call.ok().filter(CommandCall::is_data_command) else { continue };
+            let mut keys = KeySet { slots: Default::default(), now_ms: 1, unordered: None };
             for key in call.keys() {
                 keys.slots.entry(key.clone()).or_default().entry =
                     stored.get(key).cloned().flatten();

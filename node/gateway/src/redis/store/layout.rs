@@ -1,4 +1,5 @@
-//! How a Redis key is stored as a CRDT: from a reading to an [`Entry`], and from an [`Edit`] to an operation. Pure.
+//! The CRDT representation of a Redis key. Pure functions convert a read value into a
+//! [`RedisEntry`], and a [`KeyEdit`] into an operation.
 //!
 //! In a bucket of the kind `map` a key has these fields:
 //!
@@ -7,88 +8,103 @@
 //!  h  map      a hash: per name an lww and a counter, like s and n
 //!  e  set      a set
 //!  z  map      a sorted set: per member an lww with the score
-//!  n  counter  what INCR has added since the last SET; a number is s + n
-//!  x  lww      when the key expires, in milliseconds since 1970; empty: never
+//!  n  counter  the sum of increments since the last SET; a number is s + n
+//!  x  lww      the expiry as a Unix timestamp in milliseconds; empty if none
 //! ```
 //!
-//! Concurrent writes of different types leave several of them. The first in this order is shown.
+//! Concurrent writes of different types leave several of these fields. The first one in this order
+//! is visible.
 //!
-//! **Generations.** A write to an expired key removes the old fields and, in the same operation, writes a field with another
-//! name: `n1` after `n`, then `n` again. Resetting `n` and counting there would lose increments: of two clients that both find
-//! the key expired, the second would reset what the first has counted. Readers merge all generations.
+//! **Generations.** A write to an expired key removes the old fields and, in the same operation,
+//! writes a field with another name: `n1` after `n`, then `n` again. Resetting `n` and counting
+//! there would lose increments: of two clients that both find the key expired, the second would
+//! reset what the first has counted. Readers merge all generations.
 //!
-//! **Overflow.** A removed lww leaves a tombstone, which counts towards the 1,000 fields of its map. When the cluster refuses
-//! a name for that, names go to the generation `h0` or `z0` as registers, which leave none. Registers are the second choice:
-//! concurrent writers leave a sibling each, and the first write of a key would need a strict read.
+//! **Overflow.** A removed lww leaves a tombstone, which counts toward the 1,000 fields of its map.
+//! When the cluster rejects a name for that reason, names are written to the generation `h0` or
+//! `z0` as registers, which leave no tombstone. Registers are only a fallback, because concurrent
+//! writers each leave a sibling and the first write of a key would need a strict read.
 
 use std::collections::BTreeMap;
 
-use atoll_client::{Field, FieldChange, Increment, Kind, Operation, ReadReply, Reading, Sibling};
+use atoll_client::{
+    FieldChange, Increment, Kind, MapField, Operation, ReadReply, ReadValue, Sibling,
+};
 use bytes::Bytes;
 
 use super::strong;
 use crate::redis::{
     arguments::integer,
-    error::{Error, Result},
-    keys::{Collection, Edit, Elements, Entry, Value},
+    error::{RedisError, RedisResult},
+    keys::{CollectionType, Elements, KeyEdit, RedisEntry, RedisValue},
 };
 
-type Fields = [(Field, Reading)];
+type Fields = [(MapField, ReadValue)];
 
-/// All generations of a field: the letter that their names begin with, and their kind.
+/// All generations of a field, identified by the first letter of their names and their kind.
 #[derive(Clone, Copy)]
-struct Family(&'static str, Kind);
+struct FieldFamily(&'static str, Kind);
 
-const STRING: Family = Family("s", Kind::Lww);
-const COUNTER: Family = Family("n", Kind::Counter);
-const EXPIRY: Family = Family("x", Kind::Lww);
+const STRING: FieldFamily = FieldFamily("s", Kind::Lww);
+const COUNTER: FieldFamily = FieldFamily("n", Kind::Counter);
+const EXPIRY: FieldFamily = FieldFamily("x", Kind::Lww);
 
-/// What a read found, expired or not.
-pub(super) fn entry(read: &ReadReply) -> Option<Entry> {
+/// Converts the result of a read into an entry, even if it has expired.
+pub(super) fn entry(read: &ReadReply) -> Option<RedisEntry> {
     read.context.as_ref()?; // a counter that was never written reads as 0
-    entry_of(&read.reading)
+    entry_from_value(&read.reading)
 }
 
-pub(super) fn entry_of(reading: &Reading) -> Option<Entry> {
-    let lasting = |value| Entry { value, expires_ms: None };
-    let string = |sibling: &Sibling| Entry {
-        value: Value::String(sibling.value.clone()),
+pub(super) fn entry_from_value(reading: &ReadValue) -> Option<RedisEntry> {
+    let without_expiry = |value| RedisEntry { value, expires_ms: None };
+    let string = |sibling: &Sibling| RedisEntry {
+        value: RedisValue::String(sibling.value.clone()),
         expires_ms: sibling.expires_ms.and_then(|end| end.try_into().ok()),
     };
     match reading {
-        Reading::Map(fields) => entry_of_map(fields),
-        Reading::Strong { value, .. } => value.as_ref().map(strong::decode),
-        Reading::Lww(latest) => latest.as_ref().map(string),
-        Reading::Register(siblings) => siblings.iter().max_by_key(|one| one.written_ms).map(string),
-        Reading::Counter(_) => scalar([reading]).map(Value::String).map(lasting),
-        Reading::Set(_) => collection(Collection::Set, [reading]).map(lasting),
-        Reading::Flag(_) | Reading::Max(_) => None,
+        ReadValue::Map(fields) => entry_from_map(fields),
+        ReadValue::Strong { value, .. } => value.as_ref().map(strong::decode),
+        ReadValue::Lww(latest) => latest.as_ref().map(string),
+        ReadValue::Register(siblings) => {
+            siblings.iter().max_by_key(|candidate| candidate.written_ms).map(string)
+        }
+        ReadValue::Counter(_) => scalar([reading]).map(RedisValue::String).map(without_expiry),
+        ReadValue::Set(_) => collection(CollectionType::Set, [reading]).map(without_expiry),
+        ReadValue::Flag(_) | ReadValue::Max(_) => None,
     }
 }
 
-fn entry_of_map(fields: &Fields) -> Option<Entry> {
-    let readings = |family: Family| family.among(fields).map(|(_, reading)| reading);
-    let string = || scalar(readings(STRING).chain(readings(COUNTER))).map(Value::String);
+fn entry_from_map(fields: &Fields) -> Option<RedisEntry> {
+    let readings = |family: FieldFamily| family.filter_fields(fields).map(|(_, reading)| reading);
+    let string = || scalar(readings(STRING).chain(readings(COUNTER))).map(RedisValue::String);
     let value = if readings(STRING).next().is_some() {
         string()
     } else {
-        let mut types = [Collection::Hash, Collection::Set, Collection::SortedSet].into_iter();
-        types.find_map(|of| collection(of, readings(Family::of(of)))).or_else(string)
+        let mut types =
+            [CollectionType::Hash, CollectionType::Set, CollectionType::SortedSet].into_iter();
+        types
+            .find_map(|collection_type| {
+                collection(collection_type, readings(FieldFamily::for_collection(collection_type)))
+            })
+            .or_else(string)
     };
     let expires_ms = scalar(readings(EXPIRY)).and_then(|end| integer(&end).ok());
-    Some(Entry { value: value?, expires_ms })
+    Some(RedisEntry { value: value?, expires_ms })
 }
 
-/// The latest string among these plus all counters. A string that is no number hides the counters.
-fn scalar<'a>(readings: impl IntoIterator<Item = &'a Reading>) -> Option<Bytes> {
+/// Returns the latest string plus the sum of all counters. A non-numeric string hides the counters.
+fn scalar<'a>(readings: impl IntoIterator<Item = &'a ReadValue>) -> Option<Bytes> {
     let (mut latest, mut counted) = (None, None);
     for reading in readings {
         match reading {
-            Reading::Lww(Some(one)) => latest = latest.max(Some((one.written_ms, &one.value))),
-            Reading::Register(all) => {
-                latest = latest.max(all.iter().map(|one| (one.written_ms, &one.value)).max());
+            ReadValue::Lww(Some(sibling)) => {
+                latest = latest.max(Some((sibling.written_ms, &sibling.value)))
             }
-            Reading::Counter(count) => counted = Some(count.saturating_add(counted.unwrap_or(0))),
+            ReadValue::Register(all) => {
+                latest = latest
+                    .max(all.iter().map(|sibling| (sibling.written_ms, &sibling.value)).max());
+            }
+            ReadValue::Counter(count) => counted = Some(count.saturating_add(counted.unwrap_or(0))),
             _ => {}
         }
     }
@@ -100,12 +116,12 @@ fn scalar<'a>(readings: impl IntoIterator<Item = &'a Reading>) -> Option<Bytes> 
 }
 
 fn collection<'a>(
-    of: Collection,
-    generations: impl IntoIterator<Item = &'a Reading>,
-) -> Option<Value> {
-    let mut parts: BTreeMap<&Bytes, Vec<&Reading>> = BTreeMap::new();
+    collection_type: CollectionType,
+    generations: impl IntoIterator<Item = &'a ReadValue>,
+) -> Option<RedisValue> {
+    let mut parts: BTreeMap<&Bytes, Vec<&ReadValue>> = BTreeMap::new();
     for generation in generations {
-        if let Reading::Set(members) = generation {
+        if let ReadValue::Set(members) = generation {
             parts.extend(members.iter().map(|member| (member, Vec::new())));
         }
         for (field, reading) in fields_of(generation) {
@@ -114,35 +130,40 @@ fn collection<'a>(
     }
     let element = |(name, parts): (&Bytes, _)| (name.clone(), scalar(parts).unwrap_or_default());
     let elements: Elements = parts.into_iter().map(element).collect();
-    (!elements.is_empty()).then_some(Value::Collection(of, elements))
+    (!elements.is_empty()).then_some(RedisValue::Collection(collection_type, elements))
 }
 
-/// The operation that makes `edit` of what was `read`. `clears`: the key did not exist before the edit or does not after it,
-/// so whatever else is stored goes.
-pub(super) fn operation(edit: &Edit, read: &Reading, clears: bool) -> Result<Operation> {
+/// Returns the operation that applies `edit` to the value in `read`. `clears` is true if the key
+/// did not exist before the edit or does not exist after it; all other stored fields are then
+/// removed.
+pub(super) fn operation(edit: &KeyEdit, read: &ReadValue, clears: bool) -> RedisResult<Operation> {
     match (edit, read.kind()) {
-        (Edit::Delete, _) => Ok(Operation::Clear),
+        (KeyEdit::Delete, _) => Ok(Operation::Clear),
         (_, Kind::Map) => Ok(update(edit, fields_of(read), clears, false)),
-        (Edit::Set(string, _), Kind::Lww | Kind::Register) => Ok(put(string.clone())),
-        (Edit::Increment(by), Kind::Counter) => Ok(increment(*by)),
-        (Edit::Insert(Collection::Set, new), Kind::Set) => Ok(add(new)),
-        (Edit::Remove(Collection::Set, names), Kind::Set) => Ok(Operation::Remove(names.clone())),
-        (_, kind) => Err(Error::from(format!(
-            "WRONGTYPE this database is a bucket of the kind `{kind}`; one of the kind `map` takes this command"
+        (KeyEdit::Set(string, _), Kind::Lww | Kind::Register) => Ok(put(string.clone())),
+        (KeyEdit::Increment(by), Kind::Counter) => Ok(increment(*by)),
+        (KeyEdit::Insert(CollectionType::Set, new), Kind::Set) => Ok(add(new)),
+        (KeyEdit::Remove(CollectionType::Set, names), Kind::Set) => {
+            Ok(Operation::Remove(names.clone()))
+        }
+        (_, kind) => Err(RedisError::from(format!(
+            "WRONGTYPE this database is a `{kind}` bucket; the command requires a `map` bucket"
         ))),
     }
 }
 
-/// What to send after [`operation`] was refused for too many fields. None if the edit has no other place.
-pub(super) fn overflow(edit: &Edit, read: &Reading, clears: bool) -> Option<Operation> {
-    matches!(edit, Edit::Insert(Collection::Hash | Collection::SortedSet, _))
+/// Returns the operation to send after [`operation`] was rejected for too many fields, or `None` if
+/// the edit has no overflow representation.
+pub(super) fn overflow(edit: &KeyEdit, read: &ReadValue, clears: bool) -> Option<Operation> {
+    matches!(edit, KeyEdit::Insert(CollectionType::Hash | CollectionType::SortedSet, _))
         .then(|| update(edit, fields_of(read), clears, true))
 }
 
-/// The removal of what was read of a map, field by field. None if there is a counter in it: its reset would take increments
-/// that were not read, and would leave a tombstone of the same size for ever.
-pub(super) fn purge(read: &Reading) -> Option<Operation> {
-    let removal = |(field, reading): &(Field, Reading)| match field.kind {
+/// Returns the operation that removes the observed fields of a map. Returns `None` if the map
+/// contains a counter, because resetting it would discard unobserved increments and leave a
+/// permanent tombstone of the same size.
+pub(super) fn purge(read: &ReadValue) -> Option<Operation> {
+    let removal = |(field, reading): &(MapField, ReadValue)| match field.kind {
         Kind::Counter | Kind::Max => None,
         Kind::Map => Some((field.clone(), FieldChange::Change(purge(reading)?))),
         _ => Some((field.clone(), FieldChange::Remove)),
@@ -150,93 +171,107 @@ pub(super) fn purge(read: &Reading) -> Option<Operation> {
     fields_of(read).iter().map(removal).collect::<Option<_>>().map(Operation::Update)
 }
 
-/// Whether it is a number without an expiry that is counted where [`blind_increment`] counts.
-pub(super) fn is_plain_number(reading: &Reading) -> bool {
+/// Returns true if the value is a number without expiry that is stored in the counter that
+/// [`blind_increment`] updates.
+pub(super) fn is_plain_number(reading: &ReadValue) -> bool {
     let mut fields = fields_of(reading).iter();
     (reading.kind() == Kind::Counter || fields.any(|(field, _)| *field == COUNTER.field(0)))
-        && entry_of(reading).is_some_and(|entry| match entry {
-            Entry { value: Value::String(sum), expires_ms: None } => integer::<i64>(&sum).is_ok(),
+        && entry_from_value(reading).is_some_and(|entry| match entry {
+            RedisEntry { value: RedisValue::String(sum), expires_ms: None } => {
+                integer::<i64>(&sum).is_ok()
+            }
             _ => false,
         })
 }
 
-/// An increment for a key that was not read.
+/// Returns the operation that increments a key without reading it first.
 pub(super) fn blind_increment(kind: Kind, by: i64) -> Operation {
     match kind {
         Kind::Counter => increment(by),
-        _ => update(&Edit::Increment(by), &[], false, false),
+        _ => update(&KeyEdit::Increment(by), &[], false, false),
     }
 }
 
-fn update(edit: &Edit, fields: &Fields, clears: bool, is_full: bool) -> Operation {
-    // removals first: a later change of the same field takes their place
+fn update(edit: &KeyEdit, fields: &Fields, clears: bool, is_full: bool) -> Operation {
+    // removals first, so that a later change of the same field replaces them
     let mut changes = BTreeMap::new();
-    if clears || matches!(edit, Edit::Set(..) | Edit::Delete) {
+    if clears || matches!(edit, KeyEdit::Set(..) | KeyEdit::Delete) {
         changes.extend(fields.iter().map(|(field, _)| (field.clone(), FieldChange::Remove)));
     }
     let mut change = |field, operation| changes.insert(field, FieldChange::Change(operation));
     let expiry = |end: &Option<i64>| put(end.map(|end| end.to_string()).unwrap_or_default().into());
     match edit {
-        Edit::Delete => {}
-        Edit::Set(string, end) => {
+        KeyEdit::Delete => {}
+        KeyEdit::Set(string, end) => {
             // always both, so that the winner of concurrent SETs does not get the loser's expiry
             change(STRING.field(0), put(string.clone()));
             change(EXPIRY.field(0), expiry(end));
         }
-        Edit::Expire(end) => {
+        KeyEdit::Expire(end) => {
             change(EXPIRY.field(0), expiry(end));
         }
-        Edit::Increment(by) => {
+        KeyEdit::Increment(by) => {
             change(COUNTER.target(fields, clears), increment(*by));
         }
-        Edit::IncrementField(name, by) => {
-            let counter = Field { name: name.clone(), kind: Kind::Counter };
+        KeyEdit::IncrementField(name, by) => {
+            let counter = MapField { name: name.clone(), kind: Kind::Counter };
             let update = Operation::Update(vec![(counter, FieldChange::Change(increment(*by)))]);
-            change(Family::of(Collection::Hash).target(fields, clears), update);
+            change(
+                FieldFamily::for_collection(CollectionType::Hash).target(fields, clears),
+                update,
+            );
         }
-        Edit::Insert(Collection::Set, new) => {
-            change(Family::of(Collection::Set).target(fields, clears), add(new));
+        KeyEdit::Insert(CollectionType::Set, new) => {
+            change(
+                FieldFamily::for_collection(CollectionType::Set).target(fields, clears),
+                add(new),
+            );
         }
-        Edit::Remove(Collection::Set, names) => {
-            for (field, _) in Family::of(Collection::Set).among(fields) {
+        KeyEdit::Remove(CollectionType::Set, names) => {
+            for (field, _) in FieldFamily::for_collection(CollectionType::Set).filter_fields(fields)
+            {
                 change(field.clone(), Operation::Remove(names.clone()));
             }
         }
-        Edit::Insert(of, new) => {
-            let overflow = Family::of(*of).overflow();
+        KeyEdit::Insert(collection_type, new) => {
+            let overflow = FieldFamily::for_collection(*collection_type).overflow();
             let (target, kind) = if is_full || fields.iter().any(|(field, _)| *field == overflow) {
                 (overflow, Kind::Register)
             } else {
-                (Family::of(*of).target(fields, clears), Kind::Lww)
+                (FieldFamily::for_collection(*collection_type).target(fields, clears), Kind::Lww)
             };
-            let mut nested = removals(*of, fields, |name| clears || new.contains_key(name));
-            // the others are cleared as a whole
+            let mut nested =
+                removals(*collection_type, fields, |name| clears || new.contains_key(name));
+            // the other generations are removed entirely
             nested.retain(|generation, _| !clears || *generation == target);
             let target = nested.entry(target).or_default();
             for (name, value) in new.clone() {
-                target.insert(Field { name, kind }, FieldChange::Change(put(value)));
+                target.insert(MapField { name, kind }, FieldChange::Change(put(value)));
             }
             changes.extend(nested.into_iter().map(nested_update));
         }
-        Edit::Remove(of, names) => {
-            let nested = removals(*of, fields, |name| names.contains(name));
+        KeyEdit::Remove(collection_type, names) => {
+            let nested = removals(*collection_type, fields, |name| names.contains(name));
             changes.extend(nested.into_iter().map(nested_update));
         }
     }
     Operation::Update(changes.into_iter().collect())
 }
 
-type Changes = BTreeMap<Field, FieldChange>;
+type FieldChanges = BTreeMap<MapField, FieldChange>;
 
-/// Per generation of a hash or sorted set, the removal of what it holds under some names.
+/// Returns, for each generation of a hash or sorted set, the removal of the names that match
+/// `should_remove`.
 fn removals(
-    of: Collection,
+    collection_type: CollectionType,
     fields: &Fields,
-    goes: impl Fn(&Bytes) -> bool,
-) -> BTreeMap<Field, Changes> {
-    let mut nested: BTreeMap<Field, Changes> = BTreeMap::new();
-    for (generation, reading) in Family::of(of).among(fields) {
-        for (field, _) in fields_of(reading).iter().filter(|(field, _)| goes(&field.name)) {
+    should_remove: impl Fn(&Bytes) -> bool,
+) -> BTreeMap<MapField, FieldChanges> {
+    let mut nested: BTreeMap<MapField, FieldChanges> = BTreeMap::new();
+    for (generation, reading) in FieldFamily::for_collection(collection_type).filter_fields(fields)
+    {
+        for (field, _) in fields_of(reading).iter().filter(|(field, _)| should_remove(&field.name))
+        {
             nested
                 .entry(generation.clone())
                 .or_default()
@@ -246,31 +281,31 @@ fn removals(
     nested
 }
 
-fn nested_update((field, changes): (Field, Changes)) -> (Field, FieldChange) {
+fn nested_update((field, changes): (MapField, FieldChanges)) -> (MapField, FieldChange) {
     (field, FieldChange::Change(Operation::Update(changes.into_iter().collect())))
 }
 
-impl Family {
-    fn of(collection: Collection) -> Family {
+impl FieldFamily {
+    fn for_collection(collection: CollectionType) -> FieldFamily {
         match collection {
-            Collection::Hash => Family("h", Kind::Map),
-            Collection::Set => Family("e", Kind::Set),
-            Collection::SortedSet => Family("z", Kind::Map),
+            CollectionType::Hash => FieldFamily("h", Kind::Map),
+            CollectionType::Set => FieldFamily("e", Kind::Set),
+            CollectionType::SortedSet => FieldFamily("z", Kind::Map),
         }
     }
 
-    fn field(self, generation: usize) -> Field {
-        let Family(letter, kind) = self;
+    fn field(self, generation: usize) -> MapField {
+        let FieldFamily(letter, kind) = self;
         let name =
             if generation == 0 { letter.into() } else { format!("{letter}{generation}").into() };
-        Field { name, kind }
+        MapField { name, kind }
     }
 
-    fn overflow(self) -> Field {
-        Field { name: format!("{}0", self.0).into(), kind: self.1 }
+    fn overflow(self) -> MapField {
+        MapField { name: format!("{}0", self.0).into(), kind: self.1 }
     }
 
-    fn among(self, fields: &Fields) -> impl Iterator<Item = &(Field, Reading)> {
+    fn filter_fields(self, fields: &Fields) -> impl Iterator<Item = &(MapField, ReadValue)> {
         fields.iter().filter(move |(field, _)| {
             let digits = field.name.strip_prefix(self.0.as_bytes());
             field.kind == self.1
@@ -278,19 +313,20 @@ impl Family {
         })
     }
 
-    /// The generation to write to: one that stays, or else the first that is not being removed.
-    fn target(self, fields: &Fields, clears: bool) -> Field {
-        let first = self.among(fields).find(|(field, _)| *field != self.overflow());
+    /// Returns the generation to write to: an existing one that is retained, or else the first
+    /// unused one.
+    fn target(self, fields: &Fields, clears: bool) -> MapField {
+        let first = self.filter_fields(fields).find(|(field, _)| *field != self.overflow());
         if let Some((field, _)) = first.filter(|_| !clears) {
             return field.clone();
         }
-        let is_free = |new: &Field| fields.iter().all(|(field, _)| field != new);
+        let is_free = |new: &MapField| fields.iter().all(|(field, _)| field != new);
         (0..).map(|generation| self.field(generation)).find(is_free).expect("fields are finite")
     }
 }
 
-fn fields_of(reading: &Reading) -> &Fields {
-    if let Reading::Map(fields) = reading { fields } else { &[] }
+fn fields_of(reading: &ReadValue) -> &Fields {
+    if let ReadValue::Map(fields) = reading { fields } else { &[] }
 }
 
 fn put(value: Bytes) -> Operation {
@@ -301,7 +337,8 @@ fn add(members: &Elements) -> Operation {
     Operation::Add(members.keys().cloned().collect())
 }
 
-/// The coordinator adds it up. A session per connection would stay in the counter for ever.
+/// Returns a one-off increment, which the coordinator sums. A session per connection would remain
+/// in the counter permanently.
 fn increment(by: i64) -> Operation {
     Operation::Increment(Increment::Once(by))
 }

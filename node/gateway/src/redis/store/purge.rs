@@ -1,58 +1,65 @@
-//! ATOLL.PURGE: deleting expired keys. In `map` and strong buckets expiry is the door's own, so no node does that.
+//! ATOLL.PURGE deletes expired keys. In `map` and strong buckets the gateway implements expiry, so
+//! the nodes do not delete them.
 //!
-//! A strong key goes by compare-and-set. In a map the removal of an lww is stamped anew, and would win against a write that its
-//! coordinator has not heard of. So all owners are read first, and the removal goes to the first owner, as every write to an
-//! expired key does. A write that could not reach that owner can still lose, which is why no door purges unasked.
+//! A strong key is deleted by compare-and-set. In a map, the removal of an lww gets a new timestamp
+//! and would win against a write that its coordinator has not received. The purge therefore reads
+//! all owners first and sends the removal to the first owner, like every write to an expired key. A
+//! write that could not reach that owner can still be lost, which is why the gateway never purges
+//! automatically.
 
 use atoll_client::{
-    Condition, ErrorCode, Kind, Level, Operation, Options, QuorumRequest, ReadReply, Reading,
-    RequestError,
+    ChangeCondition, ConsistencyLevel, ErrorCode, Kind, Operation, Options, QuorumRequest,
+    ReadReply, ReadValue, RequestError,
 };
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::{Store, layout};
-use crate::redis::error::{Error, Result};
+use super::{DatabaseHandle, layout};
+use crate::redis::error::{RedisError, RedisResult};
 
-impl Store<'_> {
-    /// Deletes those of a few keys that had expired by `by_ms`, and counts them.
-    pub(crate) async fn purge(&self, keys: &[Bytes], by_ms: i64) -> Result<usize> {
+impl DatabaseHandle<'_> {
+    /// Deletes those of `keys` that had expired by `cutoff_ms` and returns their number.
+    pub(crate) async fn purge(&self, keys: &[Bytes], cutoff_ms: i64) -> RedisResult<usize> {
         let quorum = match self.kind {
             Kind::Strong => QuorumRequest::default(),
             Kind::Map => QuorumRequest {
-                r: Some(Level::All),
+                r: Some(ConsistencyLevel::All),
                 sloppy: Some(false),
                 ..QuorumRequest::default()
             },
             _ => return Ok(0),
         };
-        let store =
-            Store { options: Options { quorum, via: None, ..self.options.clone() }, ..*self };
+        let store = DatabaseHandle {
+            options: Options { quorum, via: None, ..self.options.clone() },
+            ..*self
+        };
         let loaded = store.load(keys.iter().collect()).await?;
         let expired = loaded.reads.iter().filter(|(_, read)| {
-            layout::entry(read).and_then(|entry| entry.expires_ms).is_some_and(|end| end <= by_ms)
+            layout::entry(read)
+                .and_then(|entry| entry.expires_ms)
+                .is_some_and(|end| end <= cutoff_ms)
         });
         let deleted =
-            try_join_all(expired.map(|(key, read)| store.delete_as_read(key, read))).await?;
+            try_join_all(expired.map(|(key, read)| store.delete_if_unchanged(key, read))).await?;
         Ok(deleted.into_iter().map(usize::from).sum())
     }
 
-    async fn delete_as_read(&self, key: &Bytes, read: &ReadReply) -> Result<bool> {
+    async fn delete_if_unchanged(&self, key: &Bytes, read: &ReadReply) -> RedisResult<bool> {
         let mut options = self.options.clone();
-        let (operation, seen) = if let Reading::Strong { revision, .. } = read.reading {
-            options.only_if = Condition::Revision(revision);
+        let (operation, context) = if let ReadValue::Strong { revision, .. } = read.reading {
+            options.only_if = ChangeCondition::Revision(revision);
             (Operation::Clear, None)
         } else {
             let Some(removal) = layout::purge(&read.reading) else { return Ok(false) };
-            options.returning = true; // to the first owner
+            options.returning = true; // routes the write to the first owner
             (removal, read.context.as_ref())
         };
-        match self.door.client.change(key, &operation, seen, &options).await {
+        match self.gateway.client.change(key, &operation, context, &options).await {
             Ok(_) => Ok(true),
             Err(RequestError::Failed(failure)) if failure.code == ErrorCode::ConditionNotMet => {
                 Ok(false)
             }
-            Err(error) => Err(Error::of_write(error)),
+            Err(error) => Err(RedisError::from_write(error)),
         }
     }
 }

@@ -1,50 +1,50 @@
-//! What whoever drives the register must not leave out, each once left out.
+//! Deliberate bugs in the code that drives the register.
 
-/// A promise that is not kept.
+/// A violation of one protocol rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bug {
-    /// The first change under a ballot goes on from the own record.
+pub enum RegisterBug {
+    /// The first change under a ballot skips the prepare phase.
     NoPrepare,
-    /// A node begins with the same number again.
+    /// A node reuses its start number.
     SameStart,
-    /// Owners answer before the commit.
+    /// Owners respond before syncing.
     UnsyncedAnswer,
-    /// The home counts its own vote before the commit.
+    /// The proposer counts its own vote before syncing.
     UnsyncedVote,
-    /// The home counts its own vote although it has promised somebody else something higher.
+    /// The proposer counts its own vote although it has promised a higher ballot.
     OwnPromiseIgnored,
-    /// Whoever was refused by a majority says that nothing was done.
+    /// A request that a majority refused is reported as not applied.
     RefusedIsNotApplied,
-    /// A read answers with the newest record without bringing it to a majority.
+    /// A read returns the newest record without writing it back to a majority.
     NotCompleted,
-    /// A condition that is not met is answered before a majority has accepted that.
+    /// A failed condition is reported before a majority has accepted the record.
     EarlyNotMet,
-    /// A request that is sent again says that its client has heard more meanwhile.
+    /// A retried request raises its `since`.
     RaisedSince,
-    /// While the owners change, a majority of the old ones is taken for enough.
+    /// During a move, a majority of the old owners is considered sufficient.
     OldMajority,
-    /// An owner that joins does not take over what is older than its promises.
+    /// A joining owner does not copy a record older than its promise.
     CopyObeysPromise,
-    /// The former owner is copied before it knows that another one joins.
+    /// The leaving owner is copied before it learns of the move.
     CopiedTooEarly,
-    /// An owner that has lost its memory speaks at once.
+    /// An owner votes immediately after data loss.
     EmptyVotes,
 }
 
-impl Bug {
-    pub const ALL: [Bug; 13] = [
-        Bug::NoPrepare,
-        Bug::SameStart,
-        Bug::UnsyncedAnswer,
-        Bug::UnsyncedVote,
-        Bug::OwnPromiseIgnored,
-        Bug::RefusedIsNotApplied,
-        Bug::NotCompleted,
-        Bug::EarlyNotMet,
-        Bug::RaisedSince,
-        Bug::OldMajority,
-        Bug::CopyObeysPromise,
-        Bug::CopiedTooEarly,
-        Bug::EmptyVotes,
+impl RegisterBug {
+    pub const ALL: [RegisterBug; 13] = [
+        RegisterBug::NoPrepare,
+        RegisterBug::SameStart,
+        RegisterBug::UnsyncedAnswer,
+        RegisterBug::UnsyncedVote,
+        RegisterBug::OwnPromiseIgnored,
+        RegisterBug::RefusedIsNotApplied,
+        RegisterBug::NotCompleted,
+        RegisterBug::EarlyNotMet,
+        RegisterBug::RaisedSince,
+        RegisterBug::OldMajority,
+        RegisterBug::CopyObeysPromise,
+        RegisterBug::CopiedTooEarly,
+        RegisterBug::EmptyVotes,
     ];
 }

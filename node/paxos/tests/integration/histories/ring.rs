@@ -1,36 +1,36 @@
-//! The owners of the key, as they change: one after the other, by way of a joint view.
+//! The owners of the key, which change one at a time through a joint view.
 
-use atoll_ring::{Epoch, NodeId, Owners};
+use atoll_ring::{Epoch, NodeId, PartitionOwners};
 
 /// All nodes. Three of them own the key.
 pub const NODES: [NodeId; 5] = [NodeId(0), NodeId(1), NodeId(2), NodeId(3), NodeId(4)];
 
-/// The owners in one era.
+/// The owners in one partition epoch.
 #[derive(Clone, Debug)]
-pub struct View {
+pub struct ModelView {
     old: Vec<NodeId>,
-    /// While one leaves and another joins.
-    new: Option<Move>,
+    /// The active move, if any.
+    new: Option<ModelMove>,
 }
 
 #[derive(Clone, Debug)]
-pub struct Move {
+pub struct ModelMove {
     pub owners: Vec<NodeId>,
     pub leaver: usize,
     pub joiner: usize,
-    /// The era in which it began. Eras may end within it.
-    pub began: Epoch,
+    /// The partition epoch in which the move started. A move may span several epochs.
+    pub started: Epoch,
 }
 
-impl View {
-    pub fn first() -> View {
-        View { old: NODES[..3].to_vec(), new: None }
+impl ModelView {
+    pub fn first() -> ModelView {
+        ModelView { old: NODES[..3].to_vec(), new: None }
     }
 
-    pub fn owners(&self) -> Owners<'_> {
+    pub fn owners(&self) -> PartitionOwners<'_> {
         match &self.new {
-            None => Owners::One(&self.old),
-            Some(step) => Owners::Joint { old: &self.old, new: &step.owners },
+            None => PartitionOwners::One(&self.old),
+            Some(step) => PartitionOwners::Joint { old: &self.old, new: &step.owners },
         }
     }
 
@@ -38,25 +38,28 @@ impl View {
         self.owners().contains(NODES[node])
     }
 
-    pub fn step(&self) -> Option<&Move> {
+    pub fn step(&self) -> Option<&ModelMove> {
         self.new.as_ref()
     }
 
-    /// One owner gives its seat to another node.
-    pub fn begin(&self, leaver: usize, joiner: usize, began: Epoch) -> View {
+    /// Starts moving one owner's slot to another node.
+    pub fn begin(&self, leaver: usize, joiner: usize, started: Epoch) -> ModelView {
         let mut owners = self.old.clone();
-        let seat = owners.iter_mut().find(|owner| **owner == NODES[leaver]).expect("it owns");
-        *seat = NODES[joiner];
-        View { old: self.old.clone(), new: Some(Move { owners, leaver, joiner, began }) }
+        let slot = owners.iter_mut().find(|owner| **owner == NODES[leaver]).expect("it owns");
+        *slot = NODES[joiner];
+        ModelView {
+            old: self.old.clone(),
+            new: Some(ModelMove { owners, leaver, joiner, started }),
+        }
     }
 
-    pub fn finish(&self) -> View {
+    pub fn finish(&self) -> ModelView {
         let owners = self.new.as_ref().expect("it moves").owners.clone();
-        View { old: owners, new: None }
+        ModelView { old: owners, new: None }
     }
 
-    pub fn cancel(&self) -> View {
-        View { old: self.old.clone(), new: None }
+    pub fn cancel(&self) -> ModelView {
+        ModelView { old: self.old.clone(), new: None }
     }
 
     pub fn old(&self) -> &[NodeId] {

@@ -1,127 +1,128 @@
-//! The owners of a key, their messages, their clients, and the ring that changes under them. Whatever can happen next happens in any order.
+//! A model of a key's owners, messages, clients and ring changes, with events in random order.
 
 use atoll_paxos::{
-    Acceptor, Ballot, Change, Condition, Home, Majority, Memory, Outcome, Plan, Promises, Reading,
-    Record, Recovery, Request, Stamp, Step, Verdict,
+    Acceptor, AcceptorRecovery, Ballot, ChangeCondition, ChangeOutcome, ChangeRequest, DedupLimits,
+    Majority, MajorityVerdict, PaxosRead, Promises, ProposalPlan, Proposer, ReadStep,
+    RegisterRecord, Stamp, ValueChange,
 };
 use atoll_ring::Epoch;
 use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
 use crate::histories::{
-    bug::Bug,
-    judge::{Seen, Told, judge},
-    ring::{NODES, View},
+    bug::RegisterBug,
+    checker::{ClientResponse, ObservedValue, check_history},
+    ring::{ModelView, NODES},
 };
 
 mod moves;
 
-/// How often a node begins a request anew before it gives up.
+/// The number of attempts that a node makes per request.
 const TRIES_MAX: u32 = 3;
 
-/// So little that histories of ten requests are long.
-const MEMORY: Memory = Memory { with_record: 2, at_home: 3 };
+/// Tiny limits, so that ten requests are enough to cause evictions.
+const MEMORY: DedupLimits = DedupLimits { in_record: 2, in_proposer: 3 };
 
-pub struct World {
+pub struct RegisterModel {
     rng: SmallRng,
-    bug: Option<Bug>,
+    bug: Option<RegisterBug>,
     now: usize,
-    /// The owners in each era, from the first.
-    views: Vec<View>,
-    nodes: Vec<Node>,
-    messages: Vec<Message>,
-    asks: Vec<Ask>,
-    told: Vec<Told>,
+    /// The owners in each partition epoch, starting with the first.
+    views: Vec<ModelView>,
+    nodes: Vec<RegisterNode>,
+    messages: Vec<RegisterMessage>,
+    operations: Vec<ClientOperation>,
+    responses: Vec<ClientResponse>,
     next_task: u64,
-    /// The greatest step that a client was told.
-    heard: u64,
+    /// The highest step returned to a client.
+    max_step: u64,
 }
 
-struct Node {
-    /// What it knows of the ring, on its disk before anything is done by it.
-    era: Epoch,
+struct RegisterNode {
+    /// The node's current epoch, which is persisted before use.
+    partition_epoch: Epoch,
     memory: Acceptor,
     disk: Acceptor,
     start: u64,
-    heard: u64,
-    /// The highest ballot for which others have refused it.
+    max_step: u64,
+    /// The highest ballot for which other owners have rejected this node.
     refused_by: Ballot,
-    home: Home,
-    task: Option<Task>,
-    /// It has lost its memory.
-    recovery: Option<Recovery>,
-    /// The last move in which it joined, and whether it has copied all.
+    proposer: Proposer,
+    task: Option<NodeTask>,
+    /// Set while the node is recovering from data loss.
+    recovery: Option<AcceptorRecovery>,
+    /// The last move in which the node joined, and whether its copy is complete.
     joined: Option<(Epoch, bool)>,
 }
 
-/// What a client wants.
-struct Ask {
-    /// `None`: to read.
-    request: Option<Request>,
-    began: Option<usize>,
+/// A client operation.
+struct ClientOperation {
+    /// `None` for a read.
+    request: Option<ChangeRequest>,
+    started: Option<usize>,
     attempts: u32,
     /// An `accept` may have been sent for it.
     is_tried: bool,
     is_over: bool,
-    is_undone: bool,
+    is_not_applied: bool,
 }
 
-/// A request in work at a node.
-struct Task {
+/// A request in progress at a node.
+struct NodeTask {
     id: u64,
-    ask: usize,
+    op_index: usize,
     tries: u32,
-    /// For which it was planned.
-    era: Epoch,
-    /// The own part waits for the disk.
+    /// The epoch in which the attempt was planned.
+    partition_epoch: Epoch,
+    /// True while the local vote waits for a sync.
     waits: bool,
-    phase: Phase,
+    phase: NodeTaskPhase,
 }
 
-enum Phase {
+enum NodeTaskPhase {
     Preparing(Ballot, Promises),
     /// A read has no outcome but the record.
-    Accepting(Record, Majority, Option<Outcome>),
-    Reading(Reading),
+    Accepting(RegisterRecord, Majority, Option<ChangeOutcome>),
+    Reading(PaxosRead),
 }
 
 #[derive(Clone)]
-struct Message {
+struct RegisterMessage {
     from: usize,
     to: usize,
-    /// The sender's.
-    era: Epoch,
+    /// The sender's epoch.
+    partition_epoch: Epoch,
     task: u64,
-    body: Body,
+    body: MessageBody,
 }
 
 #[derive(Clone)]
-enum Body {
-    /// A client asks; `from` means nothing.
-    Ask(usize),
+enum MessageBody {
+    /// A client request. `from` is unused.
+    ClientRequest(usize),
     Prepare(Ballot),
-    Promised(Ballot, Record),
-    Accept(Record),
+    Promised(Ballot, RegisterRecord),
+    Accept(RegisterRecord),
     Accepted(Stamp),
     Fetch,
-    Fetched(Record),
-    /// A ballot is refused, because of this one.
+    Fetched(RegisterRecord),
+    /// The first ballot was rejected because of the second.
     Refused(Ballot, Ballot),
-    /// An owner that joins, or has lost its memory, wants what another one has.
+    /// A joining or recovering owner requests another owner's record.
     Copy,
-    Copied(Record),
+    Copied(RegisterRecord),
 }
 
-impl Node {
-    fn new(era: Epoch) -> Node {
-        Node {
-            era,
+impl RegisterNode {
+    fn new(partition_epoch: Epoch) -> RegisterNode {
+        RegisterNode {
+            partition_epoch,
             memory: Acceptor::default(),
             disk: Acceptor::default(),
             start: 0,
-            heard: 0,
+            max_step: 0,
             refused_by: Ballot::NONE,
-            home: Home::with(MEMORY),
+            proposer: Proposer::with_limits(MEMORY),
             task: None,
             recovery: None,
             joined: None,
@@ -129,40 +130,40 @@ impl Node {
     }
 }
 
-impl World {
-    pub fn new(seed: u64, bug: Option<Bug>) -> World {
+impl RegisterModel {
+    pub fn new(seed: u64, bug: Option<RegisterBug>) -> RegisterModel {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let asks = (0..rng.random_range(4..10)).map(|number| {
+        let operations = (0..rng.random_range(4..10)).map(|number| {
             let request = rng.random_bool(0.65).then(|| {
                 let change = match rng.random_bool(0.2) {
-                    true => Change::Delete,
-                    false => Change::Put(Bytes::from(vec![number])),
+                    true => ValueChange::Delete,
+                    false => ValueChange::Put(Bytes::from(vec![number])),
                 };
                 let condition = match rng.random_range(0..6) {
-                    0 => Condition::Absent,
-                    1 => Condition::Revision(0), // of what it has heard, when it asks
-                    _ => Condition::None,
+                    0 => ChangeCondition::Absent,
+                    1 => ChangeCondition::Revision(0), // replaced by the latest known revision when sent
+                    _ => ChangeCondition::None,
                 };
-                Request::new(u128::from(number) << 32, 0, condition, change)
+                ChangeRequest::new(u128::from(number) << 32, 0, condition, change)
             });
-            Ask::new(request)
+            ClientOperation::new(request)
         });
-        let asks = asks.collect();
-        World {
+        let operations = operations.collect();
+        RegisterModel {
             rng,
             bug,
             now: 0,
-            views: vec![View::first()],
-            nodes: NODES.iter().map(|_| Node::new(Epoch(1))).collect(),
+            views: vec![ModelView::first()],
+            nodes: NODES.iter().map(|_| RegisterNode::new(Epoch(1))).collect(),
             messages: Vec::new(),
-            asks,
-            told: Vec::new(),
+            operations,
+            responses: Vec::new(),
             next_task: 0,
-            heard: 0,
+            max_step: 0,
         }
     }
 
-    /// Lets things happen for a while, then ends all faults: the key must be readable and writable.
+    /// Runs with faults for a while, then without. The key must end up readable and writable.
     pub fn run(mut self) -> Result<(), String> {
         for _ in 0..self.rng.random_range(50..300) {
             self.step(true);
@@ -171,39 +172,41 @@ impl World {
         self.messages.clear();
         for _ in 0..600 {
             if self.messages.is_empty() {
-                self.copy_what_is_missing();
+                self.request_copies();
             }
             self.step(false);
         }
         if !(0..6).any(|_| self.succeeds(true)) || !(0..3).any(|_| self.succeeds(false)) {
             return Err("stuck".into());
         }
-        let undone = (0..self.asks.len()).filter(|ask| self.asks[*ask].is_undone);
-        judge(&self.told, &undone.collect::<Vec<_>>())
+        let not_applied =
+            (0..self.operations.len()).filter(|op_index| self.operations[*op_index].is_not_applied);
+        check_history(&self.responses, &not_applied.collect::<Vec<_>>())
     }
 
-    /// Whether somebody gets through, by now that nothing goes wrong any more. A change may be too old for those who remember little: then its
-    /// client hears how far the others are, and may send another one.
+    /// Returns true if a request succeeds in the absence of faults. A change may be rejected as too
+    /// old, in which case the client learns the current step and the caller may try another.
     fn succeeds(&mut self, is_change: bool) -> bool {
-        let ask = self.asks.len();
-        let number = ask as u8;
+        let op_index = self.operations.len();
+        let number = op_index as u8;
         let request = is_change.then(|| {
-            let change = Change::Put(Bytes::from(vec![number]));
-            Request::new(u128::from(number) << 32, 0, Condition::None, change)
+            let change = ValueChange::Put(Bytes::from(vec![number]));
+            ChangeRequest::new(u128::from(number) << 32, 0, ChangeCondition::None, change)
         });
-        self.asks.push(Ask::new(request));
+        self.operations.push(ClientOperation::new(request));
         let last = self.views.last().expect("one at least");
-        let owner = (0..NODES.len()).find(|node| last.contains(*node)).expect("somebody owns it");
-        self.send_ask(ask, owner);
+        let owner =
+            (0..NODES.len()).find(|node| last.contains(*node)).expect("the key has an owner");
+        self.send_request(op_index, owner);
         for _ in 0..1000 {
-            if !self.asks[ask].is_over {
+            if !self.operations[op_index].is_over {
                 self.step(false);
             }
         }
-        self.asks[ask].is_over && !self.asks[ask].is_undone
+        self.operations[op_index].is_over && !self.operations[op_index].is_not_applied
     }
 
-    fn is(&self, bug: Bug) -> bool {
+    fn has_bug(&self, bug: RegisterBug) -> bool {
         self.bug == Some(bug)
     }
 
@@ -213,14 +216,16 @@ impl World {
 
     fn step(&mut self, has_faults: bool) {
         self.now += 1;
-        let waits = |node: &Node| node.task.as_ref().is_some_and(|task| task.waits);
+        let waits = |node: &RegisterNode| node.task.as_ref().is_some_and(|task| task.waits);
         let waiting = self.nodes.iter().position(waits);
         match self.rng.random_range(0..100) {
             0..25 if waiting.is_some() => self.sync(waiting.expect("there is one")),
             0..75 if !self.messages.is_empty() => {
                 let index = self.rng.random_range(0..self.messages.len());
-                let is_ask = matches!(self.messages[index].body, Body::Ask(_)); // clients that repeat one do so knowingly
-                let message = match has_faults && !is_ask && self.rng.random_bool(0.05) {
+                // only clients duplicate their requests
+                let is_client_request =
+                    matches!(self.messages[index].body, MessageBody::ClientRequest(_));
+                let message = match has_faults && !is_client_request && self.rng.random_bool(0.05) {
                     true => self.messages[index].clone(),
                     false => self.messages.swap_remove(index),
                 };
@@ -239,74 +244,77 @@ impl World {
                 let node = self.any_node();
                 self.restart(node);
             }
-            82 => self.lose_memory(),
+            82 => self.lose_disk(),
             83..86 => self.change_ring(),
-            86..89 => self.copy_what_is_missing(),
+            86..89 => self.request_copies(),
             89..91 => {
                 let node = self.any_node();
                 if let Some(task) = self.nodes[node].task.take() {
-                    self.give_up(task.ask);
+                    self.give_up(task.op_index);
                 }
             }
             _ => {
-                // also somebody who was not told yet, or that it is unknown: at the same node or another one
-                let ask = self.rng.random_range(0..self.asks.len());
+                // Start or retry an unfinished operation at any node.
+                let op_index = self.rng.random_range(0..self.operations.len());
                 let node = self.any_node();
-                let attempts_max = if self.asks[ask].request.is_none() { 1 } else { 3 };
-                if !self.asks[ask].is_over && self.asks[ask].attempts < attempts_max {
-                    self.send_ask(ask, node);
+                let attempts_max = if self.operations[op_index].request.is_none() { 1 } else { 3 };
+                if !self.operations[op_index].is_over
+                    && self.operations[op_index].attempts < attempts_max
+                {
+                    self.send_request(op_index, node);
                 }
             }
         }
     }
 
-    fn send_ask(&mut self, ask: usize, to: usize) {
-        let (now, heard) = (self.now, self.heard);
-        let lifts = self.is(Bug::RaisedSince);
-        let asked = &mut self.asks[ask];
-        if let Some(request) = &mut asked.request
-            && (asked.began.is_none() || lifts)
+    fn send_request(&mut self, op_index: usize, to: usize) {
+        let (now, max_step) = (self.now, self.max_step);
+        let raises_since = self.has_bug(RegisterBug::RaisedSince);
+        let operation = &mut self.operations[op_index];
+        if let Some(request) = &mut operation.request
+            && (operation.started.is_none() || raises_since)
         {
-            request.since = heard;
+            request.since = max_step;
         }
-        if asked.began.is_none()
-            && let Some(Request { condition: Condition::Revision(wanted), .. }) = &mut asked.request
+        if operation.started.is_none()
+            && let Some(ChangeRequest { condition: ChangeCondition::Revision(wanted), .. }) =
+                &mut operation.request
         {
-            *wanted = self.told.iter().map(|told| told.revision).max().unwrap_or(0);
+            *wanted = self.responses.iter().map(|responses| responses.revision).max().unwrap_or(0);
         }
-        asked.began.get_or_insert(now);
-        asked.attempts += 1;
-        asked.is_tried |= asked.attempts > 1; // from here on nobody can know
-        self.send(to, to, 0, Body::Ask(ask));
+        operation.started.get_or_insert(now);
+        operation.attempts += 1;
+        operation.is_tried |= operation.attempts > 1; // after a retry, the outcome is uncertain
+        self.send(to, to, 0, MessageBody::ClientRequest(op_index));
     }
 
-    fn send(&mut self, from: usize, to: usize, task: u64, body: Body) {
-        let era = self.nodes[from].era;
-        self.messages.push(Message { from, to, era, task, body });
+    fn send(&mut self, from: usize, to: usize, task: u64, body: MessageBody) {
+        let partition_epoch = self.nodes[from].partition_epoch;
+        self.messages.push(RegisterMessage { from, to, partition_epoch, task, body });
     }
 
     // ---- a node and its disk
 
     fn sync(&mut self, node: usize) {
         self.nodes[node].disk = self.nodes[node].memory.clone();
-        self.own_part(node);
+        self.count_own_vote(node);
     }
 
-    /// The own copy answers like every owner.
-    fn own_part(&mut self, node: usize) {
+    /// Counts the local acceptor's response like that of any other owner.
+    fn count_own_vote(&mut self, node: usize) {
         let Some(mut task) = self.nodes[node].task.take() else { return };
         if std::mem::take(&mut task.waits) {
             let record = self.nodes[node].memory.record().clone();
             match &mut task.phase {
-                Phase::Preparing(_, promises) => {
+                NodeTaskPhase::Preparing(_, promises) => {
                     promises.promised(NODES[node], &record);
                 }
-                Phase::Accepting(_, majority, _) => {
+                NodeTaskPhase::Accepting(_, majority, _) => {
                     majority.agree(NODES[node]);
                 }
-                Phase::Reading(reading) => {
-                    let next = reading.heard(NODES[node], &record);
-                    return self.go_on(node, task, next);
+                NodeTaskPhase::Reading(reading) => {
+                    let next = reading.on_record(NODES[node], &record);
+                    return self.continue_read(node, task, next);
                 }
             }
         }
@@ -314,145 +322,165 @@ impl World {
     }
 
     fn restart(&mut self, node: usize) {
-        let same = self.is(Bug::SameStart);
+        let same = self.has_bug(RegisterBug::SameStart);
         let own = &mut self.nodes[node];
         let task = own.task.take();
         own.memory = own.disk.clone();
         own.start += u64::from(!same);
-        (own.heard, own.refused_by, own.home) = (0, Ballot::NONE, Home::with(MEMORY));
+        (own.max_step, own.refused_by, own.proposer) =
+            (0, Ballot::NONE, Proposer::with_limits(MEMORY));
         if let Some(task) = task {
-            self.give_up(task.ask);
+            self.give_up(task.op_index);
         }
     }
 
-    // ---- the home, and readers
+    // ---- proposers and readers
 
-    /// Whether a node may speak for its copy.
-    fn is_sure(&self, node: usize) -> bool {
+    /// Returns true if the node is an owner and not recovering.
+    fn may_vote(&self, node: usize) -> bool {
         let own = &self.nodes[node];
-        self.view(own.era).contains(node) && own.recovery.is_none()
+        self.view(own.partition_epoch).contains(node) && own.recovery.is_none()
     }
 
-    fn begin(&mut self, node: usize, ask: usize) {
-        let era = self.nodes[node].era;
-        let phase = Phase::Reading(Reading::among(self.view(era).owners(), Record::default()));
-        self.begin_anew(node, Task { id: 0, ask, tries: 0, era, waits: false, phase });
+    fn begin(&mut self, node: usize, op_index: usize) {
+        let partition_epoch = self.nodes[node].partition_epoch;
+        let phase = NodeTaskPhase::Reading(PaxosRead::new(
+            self.view(partition_epoch).owners(),
+            RegisterRecord::default(),
+        ));
+        self.start_attempt(
+            node,
+            NodeTask { id: 0, op_index, tries: 0, partition_epoch, waits: false, phase },
+        );
     }
 
-    fn begin_anew(&mut self, node: usize, mut task: Task) {
+    fn start_attempt(&mut self, node: usize, mut task: NodeTask) {
         task.tries += 1;
-        let is_read = self.asks[task.ask].request.is_none();
-        if task.tries > TRIES_MAX || (!is_read && !self.is_sure(node)) {
-            return self.give_up(task.ask);
+        let is_read = self.operations[task.op_index].request.is_none();
+        if task.tries > TRIES_MAX || (!is_read && !self.may_vote(node)) {
+            return self.give_up(task.op_index);
         }
         self.next_task += 1;
-        (task.id, task.era) = (self.next_task, self.nodes[node].era);
-        // what a home has left half done stays so for readers, if more was promised: then somebody else must end it
-        if is_read && (task.tries < TRIES_MAX || !self.is_sure(node)) {
-            task.phase =
-                Phase::Reading(Reading::among(self.view(task.era).owners(), Record::default()));
-            task.waits = self.is_sure(node);
-            self.send_to_others(node, task.id, &Body::Fetch);
+        (task.id, task.partition_epoch) = (self.next_task, self.nodes[node].partition_epoch);
+        // A write-back fails if a higher ballot was promised, so the last read attempt runs a full
+        // round.
+        if is_read && (task.tries < TRIES_MAX || !self.may_vote(node)) {
+            task.phase = NodeTaskPhase::Reading(PaxosRead::new(
+                self.view(task.partition_epoch).owners(),
+                RegisterRecord::default(),
+            ));
+            task.waits = self.may_vote(node);
+            self.send_to_others(node, task.id, &MessageBody::Fetch);
             self.nodes[node].task = Some(task);
             return;
         }
-        let Node { memory, refused_by, start, .. } = &self.nodes[node];
-        match Home::plan(memory, *refused_by, task.era, NODES[node], *start) {
-            Plan::GoOn(ballot) => {
+        let RegisterNode { memory, refused_by, start, .. } = &self.nodes[node];
+        match Proposer::plan(memory, *refused_by, task.partition_epoch, NODES[node], *start) {
+            ProposalPlan::SkipPrepare(ballot) => {
                 let base = self.nodes[node].memory.record().clone();
                 self.propose(node, task, ballot, &base);
             }
-            Plan::Prepare(ballot) if self.is(Bug::NoPrepare) => {
+            ProposalPlan::Prepare(ballot) if self.has_bug(RegisterBug::NoPrepare) => {
                 let base = self.nodes[node].memory.record().clone();
                 self.nodes[node].memory.prepare(ballot).expect("it is higher");
                 self.propose(node, task, ballot, &base);
             }
-            Plan::Prepare(ballot) => {
+            ProposalPlan::Prepare(ballot) => {
                 self.nodes[node].memory.prepare(ballot).expect("it is higher");
-                let promises = Promises::of(self.majority(task.era), Record::default());
-                (task.phase, task.waits) = (Phase::Preparing(ballot, promises), true);
-                self.send_to_others(node, task.id, &Body::Prepare(ballot));
+                let promises =
+                    Promises::new(self.majority(task.partition_epoch), RegisterRecord::default());
+                (task.phase, task.waits) = (NodeTaskPhase::Preparing(ballot, promises), true);
+                self.send_to_others(node, task.id, &MessageBody::Prepare(ballot));
                 self.nodes[node].task = Some(task);
             }
         }
     }
 
-    /// The key's turn: nothing happens between the look at the own promise and the new record.
-    fn propose(&mut self, node: usize, mut task: Task, ballot: Ballot, base: &Record) {
-        let ignores = self.is(Bug::OwnPromiseIgnored);
-        let mut majority = self.majority(task.era);
+    /// Checks the local promise and creates the next record atomically.
+    fn propose(&mut self, node: usize, mut task: NodeTask, ballot: Ballot, base: &RegisterRecord) {
+        let ignores = self.has_bug(RegisterBug::OwnPromiseIgnored);
+        let mut majority = self.majority(task.partition_epoch);
         let own = &mut self.nodes[node];
-        if task.era != own.era || (own.memory.promised() != ballot && !ignores) {
-            return self.begin_anew(node, task);
+        if task.partition_epoch != own.partition_epoch
+            || (own.memory.promised() != ballot && !ignores)
+        {
+            return self.start_attempt(node, task);
         }
-        let asked = &mut self.asks[task.ask];
-        let heard = own.heard;
-        let (record, outcomes) = own.home.next(ballot, base, asked.request.as_slice(), heard);
+        let operation = &mut self.operations[task.op_index];
+        let max_step = own.max_step;
+        let (record, outcomes) =
+            own.proposer.next(ballot, base, operation.request.as_slice(), max_step);
         let Ok(outcome) = outcomes.first().copied().transpose() else {
-            self.heard = self.heard.max(record.stamp.step);
-            return self.give_up(task.ask);
+            self.max_step = self.max_step.max(record.stamp.step);
+            return self.give_up(task.op_index);
         };
-        own.heard = heard.max(record.stamp.step);
+        own.max_step = max_step.max(record.stamp.step);
         let accepted = own.memory.accept(&record);
         assert!(accepted.is_ok() || ignores, "it has promised nothing else");
-        asked.is_tried = true;
-        if let (Some(Outcome::NotMet { .. }), true) = (outcome, self.is(Bug::EarlyNotMet)) {
-            return self.answer(task.ask, &record, outcome);
+        operation.is_tried = true;
+        if let (Some(ChangeOutcome::NotMet { .. }), true) =
+            (outcome, self.has_bug(RegisterBug::EarlyNotMet))
+        {
+            return self.answer(task.op_index, &record, outcome);
         }
-        self.send_to_others(node, task.id, &Body::Accept(record.clone()));
-        task.waits = !self.is(Bug::UnsyncedVote);
+        self.send_to_others(node, task.id, &MessageBody::Accept(record.clone()));
+        task.waits = !self.has_bug(RegisterBug::UnsyncedVote);
         if !task.waits {
             majority.agree(NODES[node]);
         }
-        task.phase = Phase::Accepting(record, majority, outcome);
+        task.phase = NodeTaskPhase::Accepting(record, majority, outcome);
         self.nodes[node].task = Some(task);
     }
 
-    fn decide(&mut self, node: usize, task: Task) {
+    fn decide(&mut self, node: usize, task: NodeTask) {
         match &task.phase {
-            Phase::Preparing(ballot, promises) => match promises.verdict() {
-                Verdict::Won => {
+            NodeTaskPhase::Preparing(ballot, promises) => match promises.verdict() {
+                MajorityVerdict::Reached => {
                     let (ballot, base) = (*ballot, promises.base().clone());
                     self.propose(node, task, ballot, &base);
                 }
-                Verdict::Lost => self.begin_anew(node, task),
-                Verdict::Pending => self.nodes[node].task = Some(task),
+                MajorityVerdict::Failed => self.start_attempt(node, task),
+                MajorityVerdict::Pending => self.nodes[node].task = Some(task),
             },
-            Phase::Accepting(record, majority, outcome) => match majority.verdict() {
-                Verdict::Won => self.answer(task.ask, record, *outcome),
-                Verdict::Lost if self.is(Bug::RefusedIsNotApplied) => {
-                    let asked = &mut self.asks[task.ask];
-                    if asked.attempts == 1 {
-                        (asked.is_over, asked.is_undone) = (true, true);
+            NodeTaskPhase::Accepting(record, majority, outcome) => match majority.verdict() {
+                MajorityVerdict::Reached => self.answer(task.op_index, record, *outcome),
+                MajorityVerdict::Failed if self.has_bug(RegisterBug::RefusedIsNotApplied) => {
+                    let operation = &mut self.operations[task.op_index];
+                    if operation.attempts == 1 {
+                        (operation.is_over, operation.is_not_applied) = (true, true);
                     }
                 }
-                Verdict::Lost => self.begin_anew(node, task),
-                Verdict::Pending => self.nodes[node].task = Some(task),
+                MajorityVerdict::Failed => self.start_attempt(node, task),
+                MajorityVerdict::Pending => self.nodes[node].task = Some(task),
             },
-            Phase::Reading(_) => self.nodes[node].task = Some(task),
+            NodeTaskPhase::Reading(_) => self.nodes[node].task = Some(task),
         }
     }
 
-    fn go_on(&mut self, node: usize, task: Task, next: Step) {
+    fn continue_read(&mut self, node: usize, task: NodeTask, next: ReadStep) {
         match next {
-            Step::Wait => self.nodes[node].task = Some(task),
-            Step::Answer(record) => self.found(task.ask, &record),
-            Step::Again => self.begin_anew(node, task),
-            Step::Complete(record) if self.is(Bug::NotCompleted) => self.found(task.ask, &record),
-            Step::Complete(record) => {
-                let Phase::Reading(reading) = &task.phase else { unreachable!("it is a read") };
-                let view = self.view(task.era);
+            ReadStep::Wait => self.nodes[node].task = Some(task),
+            ReadStep::Answer(record) => self.found(task.op_index, &record),
+            ReadStep::Retry => self.start_attempt(node, task),
+            ReadStep::Complete(record) if self.has_bug(RegisterBug::NotCompleted) => {
+                self.found(task.op_index, &record)
+            }
+            ReadStep::Complete(record) => {
+                let NodeTaskPhase::Reading(reading) = &task.phase else {
+                    unreachable!("it is a read")
+                };
+                let view = self.view(task.partition_epoch);
                 let lacks = |to: &usize| view.contains(*to) && !reading.holds(NODES[*to]);
                 for to in (0..NODES.len()).filter(lacks).collect::<Vec<_>>() {
-                    self.send(node, to, task.id, Body::Accept(record.clone()));
+                    self.send(node, to, task.id, MessageBody::Accept(record.clone()));
                 }
                 self.nodes[node].task = Some(task);
             }
         }
     }
 
-    fn send_to_others(&mut self, from: usize, task: u64, body: &Body) {
-        let view = self.view(self.nodes[from].era).clone();
+    fn send_to_others(&mut self, from: usize, task: u64, body: &MessageBody) {
+        let view = self.view(self.nodes[from].partition_epoch).clone();
         for to in (0..NODES.len()).filter(|to| *to != from && view.contains(*to)) {
             self.send(from, to, task, body.clone());
         }
@@ -460,152 +488,176 @@ impl World {
 
     // ---- messages
 
-    fn deliver(&mut self, message: Message) {
-        let Message { from, to, era, task, body } = message;
-        if let Body::Ask(ask) = body {
-            // a node does one thing after the other here
-            return match self.nodes[to].task.is_none() && !self.asks[ask].is_over {
-                true => self.begin(to, ask),
-                false => self.give_up(ask),
+    fn deliver(&mut self, message: RegisterMessage) {
+        let RegisterMessage { from, to, partition_epoch, task, body } = message;
+        if let MessageBody::ClientRequest(op_index) = body {
+            // In this model a node handles one request at a time.
+            return match self.nodes[to].task.is_none() && !self.operations[op_index].is_over {
+                true => self.begin(to, op_index),
+                false => self.give_up(op_index),
             };
         }
-        if !(self.is(Bug::CopiedTooEarly) && matches!(body, Body::Copy)) {
-            self.adopt(to, era);
+        if !(self.has_bug(RegisterBug::CopiedTooEarly) && matches!(body, MessageBody::Copy)) {
+            self.adopt(to, partition_epoch);
         }
-        let is_refused = era < self.nodes[to].era || !self.is_sure(to);
+        let is_refused = partition_epoch < self.nodes[to].partition_epoch || !self.may_vote(to);
         let own = &mut self.nodes[to];
         let reply = match body {
-            Body::Prepare(ballot) | Body::Accept(Record { stamp: Stamp { ballot, .. }, .. })
+            MessageBody::Prepare(ballot)
+            | MessageBody::Accept(RegisterRecord { stamp: Stamp { ballot, .. }, .. })
                 if is_refused =>
             {
-                Body::Refused(ballot, Ballot::NONE)
+                MessageBody::Refused(ballot, Ballot::NONE)
             }
-            Body::Fetch if is_refused => Body::Refused(Ballot::NONE, Ballot::NONE),
-            Body::Copy if is_refused => return,
-            Body::Prepare(ballot) => match own.memory.prepare(ballot) {
-                Ok(record) => Body::Promised(ballot, record.clone()),
-                Err(refused) => Body::Refused(ballot, refused.promised),
+            MessageBody::Fetch if is_refused => MessageBody::Refused(Ballot::NONE, Ballot::NONE),
+            MessageBody::Copy if is_refused => return,
+            MessageBody::Prepare(ballot) => match own.memory.prepare(ballot) {
+                Ok(record) => MessageBody::Promised(ballot, record.clone()),
+                Err(refused) => MessageBody::Refused(ballot, refused.promised),
             },
-            Body::Accept(record) => {
-                own.heard = own.heard.max(record.stamp.step);
+            MessageBody::Accept(record) => {
+                own.max_step = own.max_step.max(record.stamp.step);
                 match own.memory.accept(&record) {
-                    Ok(stamp) => Body::Accepted(stamp),
-                    Err(refused) => Body::Refused(record.stamp.ballot, refused.promised),
+                    Ok(stamp) => MessageBody::Accepted(stamp),
+                    Err(refused) => MessageBody::Refused(record.stamp.ballot, refused.promised),
                 }
             }
-            Body::Fetch => Body::Fetched(own.memory.record().clone()),
-            Body::Copy => Body::Copied(own.memory.record().clone()),
-            Body::Copied(record) => return self.copied(to, from, era, &record),
-            Body::Ask(_)
-            | Body::Promised(..)
-            | Body::Accepted(_)
-            | Body::Fetched(_)
-            | Body::Refused(..) => return self.hear(from, to, task, body),
+            MessageBody::Fetch => MessageBody::Fetched(own.memory.record().clone()),
+            MessageBody::Copy => MessageBody::Copied(own.memory.record().clone()),
+            MessageBody::Copied(record) => return self.copied(to, from, partition_epoch, &record),
+            MessageBody::ClientRequest(_)
+            | MessageBody::Promised(..)
+            | MessageBody::Accepted(_)
+            | MessageBody::Fetched(_)
+            | MessageBody::Refused(..) => return self.on_response(from, to, task, body),
         };
-        if !self.is(Bug::UnsyncedAnswer) {
+        if !self.has_bug(RegisterBug::UnsyncedAnswer) {
             self.sync(to);
         }
-        // an answer belongs to the era of its question
-        self.messages.push(Message { from: to, to: from, era, task, body: reply });
+        // A response carries the epoch of its request.
+        self.messages.push(RegisterMessage {
+            from: to,
+            to: from,
+            partition_epoch,
+            task,
+            body: reply,
+        });
     }
 
-    fn hear(&mut self, from: usize, node: usize, task: u64, body: Body) {
+    fn on_response(&mut self, from: usize, node: usize, task: u64, body: MessageBody) {
         let own = &mut self.nodes[node];
         let Some(mut task) = own.task.take_if(|waiting| waiting.id == task) else { return };
         let owner = NODES[from];
-        if let Body::Refused(_, promised) = body {
+        if let MessageBody::Refused(_, promised) = body {
             own.refused_by = own.refused_by.max(promised);
         }
         match (&mut task.phase, body) {
-            (Phase::Preparing(ballot, promises), Body::Promised(promised, record))
-                if promised == *ballot =>
-            {
+            (
+                NodeTaskPhase::Preparing(ballot, promises),
+                MessageBody::Promised(promised, record),
+            ) if promised == *ballot => {
                 promises.promised(owner, &record);
             }
-            (Phase::Preparing(ballot, promises), Body::Refused(refused, _))
+            (NodeTaskPhase::Preparing(ballot, promises), MessageBody::Refused(refused, _))
                 if refused == *ballot =>
             {
                 promises.refused(owner);
             }
-            (Phase::Accepting(record, majority, _), Body::Accepted(stamp))
+            (NodeTaskPhase::Accepting(record, majority, _), MessageBody::Accepted(stamp))
                 if stamp == record.stamp =>
             {
                 majority.agree(owner);
             }
-            (Phase::Accepting(record, majority, _), Body::Refused(refused, _))
+            (NodeTaskPhase::Accepting(record, majority, _), MessageBody::Refused(refused, _))
                 if refused == record.stamp.ballot =>
             {
                 majority.refuse(owner);
             }
-            (Phase::Reading(reading), Body::Fetched(record)) => {
-                let next = reading.heard(owner, &record);
-                return self.go_on(node, task, next);
+            (NodeTaskPhase::Reading(reading), MessageBody::Fetched(record)) => {
+                let next = reading.on_record(owner, &record);
+                return self.continue_read(node, task, next);
             }
-            (Phase::Reading(reading), Body::Accepted(_)) => {
+            (NodeTaskPhase::Reading(reading), MessageBody::Accepted(_)) => {
                 let next = reading.accepted(owner);
-                return self.go_on(node, task, next);
+                return self.continue_read(node, task, next);
             }
-            (Phase::Reading(reading), Body::Refused(..)) => {
+            (NodeTaskPhase::Reading(reading), MessageBody::Refused(..)) => {
                 let next = reading.refused(owner);
-                return self.go_on(node, task, next);
+                return self.continue_read(node, task, next);
             }
             _ => {}
         }
         self.decide(node, task);
     }
 
-    // ---- what clients hear
+    // ---- client responses
 
-    fn give_up(&mut self, ask: usize) {
-        let asked = &mut self.asks[ask];
-        if !asked.is_over && !asked.is_tried && asked.request.is_some() {
-            (asked.is_over, asked.is_undone) = (true, true);
+    fn give_up(&mut self, op_index: usize) {
+        let operation = &mut self.operations[op_index];
+        if !operation.is_over && !operation.is_tried && operation.request.is_some() {
+            (operation.is_over, operation.is_not_applied) = (true, true);
         }
     }
 
-    fn found(&mut self, ask: usize, record: &Record) {
-        let value = Some(seen(record.value.as_ref()));
-        self.tell(ask, record.revision, value, None);
+    fn found(&mut self, op_index: usize, record: &RegisterRecord) {
+        let value = Some(observed_value(record.value.as_ref()));
+        self.respond(op_index, record.revision, value, None);
     }
 
-    fn answer(&mut self, ask: usize, record: &Record, outcome: Option<Outcome>) {
-        self.heard = self.heard.max(record.stamp.step);
+    fn answer(&mut self, op_index: usize, record: &RegisterRecord, outcome: Option<ChangeOutcome>) {
+        self.max_step = self.max_step.max(record.stamp.step);
         match outcome {
-            None => self.found(ask, record),
-            Some(Outcome::Done { revision, before, .. }) => {
-                let value = match &self.asks[ask].request.as_ref().expect("a change").change {
-                    Change::Put(value) => seen(Some(value)),
-                    Change::Delete | Change::Add(_) | Change::Keep => Seen::Nothing,
-                };
-                self.tell(ask, revision, Some(value), Some(before));
+            None => self.found(op_index, record),
+            Some(ChangeOutcome::Done { revision, before, .. }) => {
+                let value =
+                    match &self.operations[op_index].request.as_ref().expect("a change").change {
+                        ValueChange::Put(value) => observed_value(Some(value)),
+                        ValueChange::Delete | ValueChange::Add(_) | ValueChange::Keep => {
+                            ObservedValue::Absent
+                        }
+                    };
+                self.respond(op_index, revision, Some(value), Some(before));
             }
-            Some(Outcome::NotMet { revision } | Outcome::NoNumber { revision }) => {
-                self.tell(ask, revision, None, None);
+            Some(ChangeOutcome::NotMet { revision } | ChangeOutcome::NotNumeric { revision }) => {
+                self.respond(op_index, revision, None, None);
             }
-            Some(Outcome::Kept { .. } | Outcome::Outdated { .. }) => {
-                unreachable!("nobody keeps a value, or shows a token")
+            Some(ChangeOutcome::Unchanged { .. } | ChangeOutcome::Outdated { .. }) => {
+                unreachable!("the model uses neither Keep nor fencing tokens")
             }
         }
     }
 
-    fn tell(&mut self, ask: usize, revision: u64, value: Option<Seen>, replaced: Option<u64>) {
-        let asked = &mut self.asks[ask];
-        if std::mem::replace(&mut asked.is_over, true) {
-            return; // it has heard that elsewhere
+    fn respond(
+        &mut self,
+        op_index: usize,
+        revision: u64,
+        value: Option<ObservedValue>,
+        replaced: Option<u64>,
+    ) {
+        let operation = &mut self.operations[op_index];
+        if std::mem::replace(&mut operation.is_over, true) {
+            return; // another attempt has already responded
         }
-        let condition = asked.request.as_ref().map_or(Condition::None, |r| r.condition);
-        let (began, ended) = (asked.began.expect("it was asked"), self.now);
-        self.told.push(Told { began, ended, revision, value, replaced, condition });
+        let condition = operation.request.as_ref().map_or(ChangeCondition::None, |r| r.condition);
+        let (started, ended) = (operation.started.expect("the operation was started"), self.now);
+        self.responses.push(ClientResponse {
+            started,
+            ended,
+            revision,
+            value,
+            replaced,
+            condition,
+        });
     }
 }
 
-impl Ask {
-    fn new(request: Option<Request>) -> Ask {
-        let (is_tried, is_over, is_undone) = (false, false, false);
-        Ask { request, began: None, attempts: 0, is_tried, is_over, is_undone }
+impl ClientOperation {
+    fn new(request: Option<ChangeRequest>) -> ClientOperation {
+        let (is_tried, is_over, is_not_applied) = (false, false, false);
+        ClientOperation { request, started: None, attempts: 0, is_tried, is_over, is_not_applied }
     }
 }
 
-fn seen(value: Option<&Bytes>) -> Seen {
-    value.map_or(Seen::Nothing, |value| Seen::Of(usize::from(value[0])))
+fn observed_value(value: Option<&Bytes>) -> ObservedValue {
+    value.map_or(ObservedValue::Absent, |value| ObservedValue::WrittenBy(usize::from(value[0])))
 }

@@ -1,53 +1,64 @@
-//! A strong key among three owners, any of which may act as its home. Rounds may stop halfway; `histories` also interleaves them.
+//! A strong key with three owners, any of which may propose. Rounds may stop halfway; `histories`
+//! also interleaves them.
 
-use atoll_paxos::{Acceptor, Ballot, Home, Memory, Outcome, Plan, Record, Request};
+use atoll_paxos::{
+    Acceptor, Ballot, ChangeOutcome, ChangeRequest, DedupLimits, ProposalPlan, Proposer,
+    RegisterRecord,
+};
 use atoll_ring::{Epoch, NodeId};
 use rand::{Rng as _, rngs::SmallRng};
 
 #[derive(Default)]
-pub struct Key {
+pub struct ModelKey {
     owners: [Acceptor; 3],
     refused_by: [Ballot; 3],
-    home: usize,
-    /// A deliberate bug: a new home goes on from its own record.
+    proposer: usize,
+    /// A deliberate bug: a new proposer skips the prepare phase.
     pub skips_prepare: bool,
 }
 
-impl Key {
-    /// One round; without a request it is a read. `None`: no majority was reached, and the request may count or not.
+impl ModelKey {
+    /// Runs one round, which is a read if there is no request. Returns `None` if no majority was
+    /// reached, in which case the outcome is unknown.
     pub fn round(
         &mut self,
-        request: Option<&Request>,
-        chance: &mut SmallRng,
-    ) -> Option<(Record, Option<Outcome>)> {
-        if chance.random_bool(0.1) {
-            self.home = chance.random_range(0..3);
+        request: Option<&ChangeRequest>,
+        rng: &mut SmallRng,
+    ) -> Option<(RegisterRecord, Option<ChangeOutcome>)> {
+        if rng.random_bool(0.1) {
+            self.proposer = rng.random_range(0..3);
         }
-        let (own, node) = (&self.owners[self.home], NodeId(self.home as u32 + 1));
-        let (ballot, base) = match Home::plan(own, self.refused_by[self.home], Epoch(1), node, 0) {
-            Plan::Prepare(ballot) if !self.skips_prepare => {
-                let records = self.majority(chance, |owner| owner.prepare(ballot).ok().cloned())?;
-                (ballot, records.into_iter().max_by_key(|record| record.stamp)?)
-            }
-            Plan::Prepare(ballot) | Plan::GoOn(ballot) => (ballot, own.record().clone()),
-        };
-        let mut home = Home::with(Memory { with_record: usize::MAX, at_home: 0 });
-        let (record, outcomes) = home.next(ballot, &base, request.cloned().as_slice(), 0);
-        self.majority(chance, |owner| owner.accept(&record).ok())?;
+        let (own, node) = (&self.owners[self.proposer], NodeId(self.proposer as u32 + 1));
+        let (ballot, base) =
+            match Proposer::plan(own, self.refused_by[self.proposer], Epoch(1), node, 0) {
+                ProposalPlan::Prepare(ballot) if !self.skips_prepare => {
+                    let records =
+                        self.majority(rng, |owner| owner.prepare(ballot).ok().cloned())?;
+                    (ballot, records.into_iter().max_by_key(|record| record.stamp)?)
+                }
+                ProposalPlan::Prepare(ballot) | ProposalPlan::SkipPrepare(ballot) => {
+                    (ballot, own.record().clone())
+                }
+            };
+        let mut proposer =
+            Proposer::with_limits(DedupLimits { in_record: usize::MAX, in_proposer: 0 });
+        let (record, outcomes) = proposer.next(ballot, &base, request.cloned().as_slice(), 0);
+        self.majority(rng, |owner| owner.accept(&record).ok())?;
         Some((record, outcomes.first().map(|outcome| outcome.expect("nothing is forgotten"))))
     }
 
-    /// The answers of the owners that are reached and agree, if they are a majority.
+    /// Returns the responses of the reachable owners that agree, if they form a majority.
     fn majority<T>(
         &mut self,
-        chance: &mut SmallRng,
-        ask: impl Fn(&mut Acceptor) -> Option<T>,
+        rng: &mut SmallRng,
+        call: impl Fn(&mut Acceptor) -> Option<T>,
     ) -> Option<Vec<T>> {
         let mut answers = Vec::new();
         for (index, owner) in self.owners.iter_mut().enumerate() {
-            if index == self.home || chance.random_bool(0.7) {
-                answers.extend(ask(owner));
-                self.refused_by[self.home] = self.refused_by[self.home].max(owner.promised());
+            if index == self.proposer || rng.random_bool(0.7) {
+                answers.extend(call(owner));
+                self.refused_by[self.proposer] =
+                    self.refused_by[self.proposer].max(owner.promised());
             }
         }
         (answers.len() >= 2).then_some(answers)

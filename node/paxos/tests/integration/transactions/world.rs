@@ -1,12 +1,14 @@
 //! Keys, coordinators, readers, and the messages between them.
 
 use atoll_check::{
-    Event, Judge,
-    history::strong::{Decided, If, Says, Wants, Wish},
+    Checker, HistoryEvent,
+    history::strong::{
+        StrongCompletion, StrongInvocation, StrongOperation, StrongPrecondition, StrongResult,
+    },
 };
 use atoll_paxos::{
-    Ballot, Change, Condition, Home, Intent, Memory, Outcome, Phase, Record, Request, Standing,
-    Unanswerable,
+    Ballot, ChangeCondition, ChangeOutcome, ChangeRequest, DedupLimits, Intent, ProposalError,
+    Proposer, RegisterRecord, TransactionPhase, TransactionStatus, ValueChange,
 };
 use atoll_ring::{Epoch, NodeId};
 use bytes::Bytes;
@@ -14,182 +16,182 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// Keys remember a single transaction that has ended.
-const MEMORY: Memory = Memory { with_record: 1, at_home: 1 };
+/// Each key retains only one ended transaction.
+const MEMORY: DedupLimits = DedupLimits { in_record: 1, in_proposer: 1 };
 
-/// A rule that is not kept.
+/// A violation of one transaction rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bug {
-    /// The others are told before the anchor has decided.
+pub enum TransactionBug {
+    /// Intents are applied before the anchor has decided.
     FinishEarly,
-    /// Whoever is in the way is cancelled where it is, and not at its anchor.
+    /// A blocking transaction is cancelled at its intent instead of at its anchor.
     CancelHereOnly,
-    /// Keys that are not changed are looked at, and not held.
+    /// Keys that are only checked are not held.
     CheckWithoutHold,
-    /// The anchor forgets that it has decided before the others know.
+    /// The anchor drops its decision before the other keys have finished.
     ForgetEarly,
-    /// The client is told before the anchor has decided.
+    /// The client gets a response before the anchor has decided.
     AnswerEarly,
-    /// What the anchor has forgotten is taken for cancelled, also by a client that has asked before.
+    /// An evicted transaction is reported as cancelled, even to a retrying client.
     ForgottenIsCancelled,
-    /// A read does not ask the anchor.
+    /// A read ignores an intent instead of querying the anchor.
     ReadPastIntent,
-    /// The anchor does not remember that its condition was not met.
+    /// The anchor does not record that its condition failed.
     ForgetRefusal,
 }
 
-impl Bug {
-    pub const ALL: [Bug; 8] = [
-        Bug::FinishEarly,
-        Bug::CancelHereOnly,
-        Bug::CheckWithoutHold,
-        Bug::ForgetEarly,
-        Bug::AnswerEarly,
-        Bug::ForgottenIsCancelled,
-        Bug::ReadPastIntent,
-        Bug::ForgetRefusal,
+impl TransactionBug {
+    pub const ALL: [TransactionBug; 8] = [
+        TransactionBug::FinishEarly,
+        TransactionBug::CancelHereOnly,
+        TransactionBug::CheckWithoutHold,
+        TransactionBug::ForgetEarly,
+        TransactionBug::AnswerEarly,
+        TransactionBug::ForgottenIsCancelled,
+        TransactionBug::ReadPastIntent,
+        TransactionBug::ForgetRefusal,
     ];
 }
 
-type Came = Result<Outcome, Unanswerable>;
+type StepResult = Result<ChangeOutcome, ProposalError>;
 
 #[derive(Clone)]
-enum Ask {
+enum ModelKeyRequest {
     /// A step of a transaction.
-    Take(Request),
-    /// What is there.
-    Look,
-    /// All keys of a transaction know what became of it.
+    Step(ChangeRequest),
+    /// A read of the record.
+    Read,
+    /// A notification that all keys have finished a transaction.
     Forget(u128),
 }
 
 #[derive(Clone)]
-enum Answer {
-    Took(Came),
-    Seen(Box<Record>),
+enum KeyResponse {
+    Applied(StepResult),
+    Record(Box<RegisterRecord>),
 }
 
 #[derive(Clone)]
-struct Message {
+struct TransactionMessage {
     task: usize,
-    /// Of which attempt: whoever has gone on does not listen.
-    turn: u32,
+    /// The attempt number. Responses to earlier attempts are ignored.
+    attempt: u32,
     key: usize,
-    ask: Ask,
-    answer: Option<Answer>,
+    key_request: ModelKeyRequest,
+    answer: Option<KeyResponse>,
 }
 
-/// A transaction, for whoever ends it.
+/// A transaction whose intent blocks another request.
 #[derive(Clone, Copy, Debug)]
-struct Other {
+struct BlockingTransaction {
     id: u128,
     since: u64,
     anchor: usize,
-    /// Which key it holds.
+    /// The key with the intent.
     at: usize,
 }
 
-impl Other {
-    fn of(intent: &Intent, at: usize) -> Other {
+impl BlockingTransaction {
+    fn from_intent(intent: &Intent, at: usize) -> BlockingTransaction {
         let anchor = KEYS.iter().position(|key| key.as_bytes() == &intent.anchor[..]);
         let anchor = anchor.expect("there are no other keys");
-        Other { id: intent.id, since: intent.since, anchor, at }
+        BlockingTransaction { id: intent.id, since: intent.since, anchor, at }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-enum At {
+enum TransactionStage {
     New,
-    Placing,
-    /// Another transaction is in the way.
+    Preparing,
+    /// Another transaction has an intent on this key.
     Held(usize),
-    Ending(Other),
+    Ending(BlockingTransaction),
     Freeing,
     Deciding,
-    /// Of a read: what became of the transaction that holds the key?
-    Asking(Other),
-    /// Nothing that the anchor knows of: does it still hold the key?
-    LookingAgain(Other),
+    /// A read is querying the anchor of an intent.
+    QueryingAnchor(BlockingTransaction),
+    /// The anchor does not know the transaction, so the read checks whether the intent still
+    /// exists.
+    Rereading(BlockingTransaction),
     Over,
 }
 
-/// Somebody who does something: a coordinator, or a reader of one key.
-struct Task {
-    /// The first of its operations; the number of the transaction.
+/// A transaction coordinator or a single-key reader.
+struct TransactionTask {
+    /// The ID of its first operation, which is also the transaction ID.
     first: u64,
-    /// By key: the operation, and what is wanted.
-    parts: Vec<(usize, Wish)>,
-    /// The task of which this one is a repetition, by another coordinator.
+    /// Each key with its operation.
+    parts: Vec<(usize, StrongOperation)>,
+    /// The task that this one retries at another coordinator.
     repeats: Option<usize>,
     since: u64,
-    at: At,
-    turn: u32,
-    placed: Vec<Option<Outcome>>,
-    /// One of its steps was taken twice.
+    at: TransactionStage,
+    attempt: u32,
+    placed: Vec<Option<ChangeOutcome>>,
+    /// True if one of its steps was delivered twice.
     is_doubled: bool,
-    seen: Option<Record>,
+    seen: Option<RegisterRecord>,
 }
 
-pub struct World {
-    chance: SmallRng,
-    bug: Option<Bug>,
-    keys: Vec<(Home, Record)>,
-    tasks: Vec<Task>,
-    messages: Vec<Message>,
-    events: Vec<Event>,
-    /// By task: whether the client was answered.
-    told: Vec<bool>,
+pub struct TransactionModel {
+    rng: SmallRng,
+    bug: Option<TransactionBug>,
+    keys: Vec<(Proposer, RegisterRecord)>,
+    tasks: Vec<TransactionTask>,
+    messages: Vec<TransactionMessage>,
+    events: Vec<HistoryEvent>,
+    /// For each task, whether the client has received a response.
+    answered: Vec<bool>,
     now: u64,
-    heard: u64,
+    max_step: u64,
     last: u64,
 }
 
-impl World {
-    pub fn new(seed: u64, bug: Option<Bug>) -> World {
-        World {
-            chance: SmallRng::seed_from_u64(seed),
+impl TransactionModel {
+    pub fn new(seed: u64, bug: Option<TransactionBug>) -> TransactionModel {
+        TransactionModel {
+            rng: SmallRng::seed_from_u64(seed),
             bug,
-            keys: vec![(Home::with(MEMORY), Record::default()); KEYS.len()],
+            keys: vec![(Proposer::with_limits(MEMORY), RegisterRecord::default()); KEYS.len()],
             tasks: Vec::new(),
             messages: Vec::new(),
             events: Vec::new(),
-            told: Vec::new(),
+            answered: Vec::new(),
             now: 0,
-            heard: 0,
+            max_step: 0,
             last: 0,
         }
     }
 
     /// # Errors
-    /// What is wrong with what clients were told.
+    /// The responses violate a guarantee.
     pub fn run(mut self) -> Result<(), String> {
-        for _ in 0..self.chance.random_range(3..8) {
+        for _ in 0..self.rng.random_range(3..8) {
             let mut keys: Vec<usize> = (0..KEYS.len()).collect();
-            keys.rotate_left(self.chance.random_range(0..KEYS.len()));
-            keys.truncate(self.chance.random_range(1..=KEYS.len()));
-            let reads = self.chance.random_bool(0.3);
+            keys.rotate_left(self.rng.random_range(0..KEYS.len()));
+            keys.truncate(self.rng.random_range(1..=KEYS.len()));
+            let reads = self.rng.random_bool(0.3);
             self.add(if reads { vec![keys[0]] } else { keys }, reads);
         }
-        let (losses, mut deaths) =
-            (self.chance.random_range(0..12), self.chance.random_range(0..3));
+        let (losses, mut deaths) = (self.rng.random_range(0..12), self.rng.random_range(0..3));
         for _ in 0..300 {
-            let task = self.chance.random_range(0..self.tasks.len());
-            match self.chance.random_range(0..100) {
-                0..12 if matches!(self.tasks[task].at, At::New) => self.begin(task),
-                12..22 => self.push(task),
-                22..24 if deaths > 0 && !matches!(self.tasks[task].at, At::New) => {
+            let task = self.rng.random_range(0..self.tasks.len());
+            match self.rng.random_range(0..100) {
+                0..12 if matches!(self.tasks[task].at, TransactionStage::New) => self.begin(task),
+                12..22 => self.resolve_conflict(task),
+                22..24 if deaths > 0 && !matches!(self.tasks[task].at, TransactionStage::New) => {
                     deaths -= 1;
-                    self.tasks[task].at = At::Over;
+                    self.tasks[task].at = TransactionStage::Over;
                 }
                 24..27 => self.repeat(task),
                 _ if self.messages.is_empty() => {}
                 _ => {
-                    let which = self.chance.random_range(0..self.messages.len());
-                    match self.chance.random_range(0..100) {
-                        chance if chance < losses => drop(self.messages.swap_remove(which)),
-                        chance if chance > 90 => {
+                    let which = self.rng.random_range(0..self.messages.len());
+                    match self.rng.random_range(0..100) {
+                        roll if roll < losses => drop(self.messages.swap_remove(which)),
+                        roll if roll > 90 => {
                             let copy = self.messages[which].clone();
-                            // a node that hands a request on twice says so
+                            // A node that forwards a request twice reports this.
                             self.tasks[copy.task].is_doubled |= copy.answer.is_none();
                             self.deliver(copy);
                         }
@@ -204,298 +206,372 @@ impl World {
         self.end()
     }
 
-    /// All coordinators die, and whoever comes next gets through: a reader of each key, and one that changes it.
+    /// Crashes all coordinators, then checks that every key can still be read and written.
     fn end(mut self) -> Result<(), String> {
-        self.tasks.iter_mut().for_each(|task| task.at = At::Over);
+        self.tasks.iter_mut().for_each(|task| task.at = TransactionStage::Over);
         for (key, reads) in (0..KEYS.len()).flat_map(|key| [(key, true), (key, false)]) {
             self.messages.clear();
             let task = self.tasks.len();
             self.add(vec![key], reads);
             self.begin(task);
             for _ in 0..200 {
-                self.push(task);
+                self.resolve_conflict(task);
                 let Some(message) = self.messages.pop() else { break };
                 self.deliver(message);
             }
-            if !self.told[task] {
-                return Err(format!("nobody gets through to {}", KEYS[key]));
+            if !self.answered[task] {
+                return Err(format!("key {} is blocked", KEYS[key]));
             }
         }
-        let mut judge = Judge::new();
+        let mut checker = Checker::new();
         for event in &self.events {
-            judge.hear(event).map_err(|error| error.to_string())?;
+            checker.observe(event).map_err(|error| error.to_string())?;
         }
-        match judge.verdict().violations.first() {
+        match checker.verdict().violations.first() {
             None => Ok(()),
             Some(violation) => Err(violation.to_string()),
         }
     }
 
     fn add(&mut self, keys: Vec<usize>, reads: bool) {
-        let parts = keys.into_iter().enumerate().map(|(place, key)| {
-            let wish = match self.chance.random_range(0..8) {
-                _ if reads => Wish::Get,
-                0..4 if place > 0 => Wish::Check(If::Always), // its revision is filled in at the beginning
-                0 | 1 => Wish::Put(If::Absent),
-                2 => Wish::Delete(If::Always),
-                _ => Wish::Put(If::Always),
+        let parts = keys.into_iter().enumerate().map(|(index, key)| {
+            let operation = match self.rng.random_range(0..8) {
+                _ if reads => StrongOperation::Get,
+                0..4 if index > 0 => StrongOperation::Check(StrongPrecondition::Always), // `begin` fills in the revision
+                0 | 1 => StrongOperation::Put(StrongPrecondition::Absent),
+                2 => StrongOperation::Delete(StrongPrecondition::Always),
+                _ => StrongOperation::Put(StrongPrecondition::Always),
             };
-            (key, wish)
+            (key, operation)
         });
-        let parts: Vec<(usize, Wish)> = parts.collect();
+        let parts: Vec<(usize, StrongOperation)> = parts.collect();
         let (placed, seen) = (vec![None; parts.len()], None);
-        self.tasks.push(Task {
+        self.tasks.push(TransactionTask {
             first: 0,
             parts,
             since: 0,
             repeats: None,
-            at: At::New,
-            turn: 0,
+            at: TransactionStage::New,
+            attempt: 0,
             placed,
             is_doubled: false,
             seen,
         });
-        self.told.push(false);
+        self.answered.push(false);
     }
 
     fn begin(&mut self, task: usize) {
         self.now += 1;
-        let heard = self.heard;
+        let max_step = self.max_step;
         let revisions: Vec<u64> = self.keys.iter().map(|(_, record)| record.revision).collect();
-        let Task { first, parts, since, .. } = &mut self.tasks[task];
-        (*first, *since) = (self.last + 1, heard);
+        let TransactionTask { first, parts, since, .. } = &mut self.tasks[task];
+        (*first, *since) = (self.last + 1, max_step);
         self.last += parts.len() as u64;
-        for (op, (key, wish)) in (*first..).zip(parts) {
-            if let Wish::Check(only_if) = wish {
-                *only_if = If::Revision(revisions[*key]);
+        for (op, (key, operation)) in (*first..).zip(parts) {
+            if let StrongOperation::Check(only_if) = operation {
+                *only_if = StrongPrecondition::Revision(revisions[*key]);
             }
-            self.events.push(Event::Wants(Wants {
+            self.events.push(HistoryEvent::StrongBegin(StrongInvocation {
                 op,
                 at_us: self.now,
                 session: u32::try_from(op).expect("a few"),
                 key: KEYS[*key].into(),
-                wish: *wish,
-                with: Some(*first),
+                operation: *operation,
+                transaction: Some(*first),
                 token: None,
             }));
         }
-        self.place(task);
+        self.prepare(task);
     }
 
-    /// The client has no answer, and asks another coordinator for the same.
+    /// Retries an unanswered transaction at another coordinator.
     fn repeat(&mut self, task: usize) {
-        let Task { first, parts, repeats, since, at, .. } = &self.tasks[task];
-        let is_read = parts[0].1 == Wish::Get;
-        if is_read || repeats.is_some() || matches!(at, At::New) || self.told[task] {
+        let TransactionTask { first, parts, repeats, since, at, .. } = &self.tasks[task];
+        let is_read = parts[0].1 == StrongOperation::Get;
+        if is_read
+            || repeats.is_some()
+            || matches!(at, TransactionStage::New)
+            || self.answered[task]
+        {
             return;
         }
         let (first, parts, since) = (*first, parts.clone(), *since);
-        let (placed, at) = (vec![None; parts.len()], At::New);
+        let (placed, at) = (vec![None; parts.len()], TransactionStage::New);
         let repeats = Some(task);
-        let (turn, is_doubled, seen) = (0, false, None);
-        self.tasks.push(Task { first, parts, repeats, since, at, turn, placed, is_doubled, seen });
-        self.told.push(false);
-        self.place(self.tasks.len() - 1);
+        let (attempt, is_doubled, seen) = (0, false, None);
+        self.tasks.push(TransactionTask {
+            first,
+            parts,
+            repeats,
+            since,
+            at,
+            attempt,
+            placed,
+            is_doubled,
+            seen,
+        });
+        self.answered.push(false);
+        self.prepare(self.tasks.len() - 1);
     }
 
-    /// Looks at the key, or places all changes but that of the anchor.
-    fn place(&mut self, task: usize) {
+    /// Reads the key, or writes intents on all keys except the anchor.
+    fn prepare(&mut self, task: usize) {
         let parts = self.tasks[task].parts.clone();
-        if parts[0].1 == Wish::Get {
-            return self.go(task, At::Placing, vec![(parts[0].0, Ask::Look)]);
+        if parts[0].1 == StrongOperation::Get {
+            return self.send_all(
+                task,
+                TransactionStage::Preparing,
+                vec![(parts[0].0, ModelKeyRequest::Read)],
+            );
         }
         if parts.len() == 1 {
             return self.decide(task, true);
         }
         let anchor = Bytes::from(KEYS[parts[0].0]);
-        let place = |part: usize| {
-            let phase = Phase::Place { anchor: anchor.clone() };
-            (parts[part].0, Ask::Take(self.change(task, part, phase)))
+        let prepare_part = |part: usize| {
+            let phase = TransactionPhase::Prepare { anchor: anchor.clone() };
+            (parts[part].0, ModelKeyRequest::Step(self.change(task, part, phase)))
         };
-        let asks = (1..parts.len()).map(place).collect();
-        self.go(task, At::Placing, asks);
+        let key_requests = (1..parts.len()).map(prepare_part).collect();
+        self.send_all(task, TransactionStage::Preparing, key_requests);
     }
 
-    /// A step with what is wanted of a key.
-    fn change(&self, task: usize, part: usize, phase: Phase) -> Request {
-        let Task { first, parts, .. } = &self.tasks[task];
-        let put = || Change::Put((first + part as u64).to_string().into());
+    /// Returns the request for one key of a transaction.
+    fn change(&self, task: usize, part: usize, phase: TransactionPhase) -> ChangeRequest {
+        let TransactionTask { first, parts, .. } = &self.tasks[task];
+        let put = || ValueChange::Put((first + part as u64).to_string().into());
         let (condition, change) = match parts[part].1 {
-            Wish::Check(If::Revision(revision)) => (Condition::Revision(revision), Change::Keep),
-            Wish::Delete(_) => (Condition::None, Change::Delete),
-            Wish::Put(If::Absent) => (Condition::Absent, put()),
-            _ => (Condition::None, put()),
+            StrongOperation::Check(StrongPrecondition::Revision(revision)) => {
+                (ChangeCondition::Revision(revision), ValueChange::Keep)
+            }
+            StrongOperation::Delete(_) => (ChangeCondition::None, ValueChange::Delete),
+            StrongOperation::Put(StrongPrecondition::Absent) => (ChangeCondition::Absent, put()),
+            _ => (ChangeCondition::None, put()),
         };
-        Request { condition, change, ..self.step(task, phase) }
+        ChangeRequest { condition, change, ..self.step(task, phase) }
     }
 
-    /// A step of a task's own transaction.
-    fn step(&self, task: usize, phase: Phase) -> Request {
-        let Task { first, since, .. } = self.tasks[task];
-        Request { phase, ..Request::new(first.into(), since, Condition::None, Change::Keep) }
+    /// Returns a request without a change for the task's transaction.
+    fn step(&self, task: usize, phase: TransactionPhase) -> ChangeRequest {
+        let TransactionTask { first, since, .. } = self.tasks[task];
+        ChangeRequest {
+            phase,
+            ..ChangeRequest::new(first.into(), since, ChangeCondition::None, ValueChange::Keep)
+        }
     }
 
-    fn go(&mut self, task: usize, at: At, asks: Vec<(usize, Ask)>) {
+    fn send_all(
+        &mut self,
+        task: usize,
+        at: TransactionStage,
+        key_requests: Vec<(usize, ModelKeyRequest)>,
+    ) {
         let one = &mut self.tasks[task];
-        (one.at, one.turn) = (at, one.turn + 1);
-        let turn = one.turn;
-        let message = |(key, ask)| Message { task, turn, key, ask, answer: None };
-        self.messages.extend(asks.into_iter().map(message));
+        (one.at, one.attempt) = (at, one.attempt + 1);
+        let attempt = one.attempt;
+        let message = |(key, key_request)| TransactionMessage {
+            task,
+            attempt,
+            key,
+            key_request,
+            answer: None,
+        };
+        self.messages.extend(key_requests.into_iter().map(message));
     }
 
-    /// Whoever waits for another transaction loses patience, or tries again.
-    fn push(&mut self, task: usize) {
-        let At::Held(key) = self.tasks[task].at else { return };
+    /// Lets a blocked task cancel the blocking transaction, or retry if the intent is gone.
+    fn resolve_conflict(&mut self, task: usize) {
+        let TransactionStage::Held(key) = self.tasks[task].at else { return };
         match self.keys[key].1.intent() {
-            None => self.place(task),
+            None => self.prepare(task),
             Some(intent) => {
-                let other = Other::of(intent, key);
+                let other = BlockingTransaction::from_intent(intent, key);
                 self.end_other(task, other);
             }
         }
     }
 
-    fn end_other(&mut self, task: usize, other: Other) {
-        let Other { id, since, anchor, .. } = other;
-        if self.bug == Some(Bug::CancelHereOnly) {
-            let commit = self.keys[anchor].1.standing(id, since) == Standing::Committed;
+    fn end_other(&mut self, task: usize, other: BlockingTransaction) {
+        let BlockingTransaction { id, since, anchor, .. } = other;
+        if self.bug == Some(TransactionBug::CancelHereOnly) {
+            let commit =
+                self.keys[anchor].1.transaction_status(id, since) == TransactionStatus::Committed;
             return self.free(task, other, commit);
         }
-        let cancel = Request::new(id, since, Condition::None, Change::Keep);
-        let cancel = Request { phase: Phase::Cancel, ..cancel };
-        self.go(task, At::Ending(other), vec![(anchor, Ask::Take(cancel))]);
+        let cancel = ChangeRequest::new(id, since, ChangeCondition::None, ValueChange::Keep);
+        let cancel = ChangeRequest { phase: TransactionPhase::Cancel, ..cancel };
+        self.send_all(
+            task,
+            TransactionStage::Ending(other),
+            vec![(anchor, ModelKeyRequest::Step(cancel))],
+        );
     }
 
-    fn free(&mut self, task: usize, Other { id, since, at, .. }: Other, commit: bool) {
-        let phase = Phase::Finish { commit };
-        let finish = Request { phase, ..Request::new(id, since, Condition::None, Change::Keep) };
-        self.go(task, At::Freeing, vec![(at, Ask::Take(finish))]);
+    fn free(
+        &mut self,
+        task: usize,
+        BlockingTransaction { id, since, at, .. }: BlockingTransaction,
+        commit: bool,
+    ) {
+        let phase = TransactionPhase::Finish { commit };
+        let finish = ChangeRequest {
+            phase,
+            ..ChangeRequest::new(id, since, ChangeCondition::None, ValueChange::Keep)
+        };
+        self.send_all(task, TransactionStage::Freeing, vec![(at, ModelKeyRequest::Step(finish))]);
     }
 
-    fn deliver(&mut self, message: Message) {
+    fn deliver(&mut self, message: TransactionMessage) {
         match message.answer {
             None => {
-                let answer = Some(self.ask(message.key, &message.ask));
-                self.messages.push(Message { answer, ..message });
+                let answer = Some(self.handle(message.key, &message.key_request));
+                self.messages.push(TransactionMessage { answer, ..message });
             }
-            Some(answer) if self.tasks[message.task].turn == message.turn => {
-                self.hear(message.task, message.key, answer);
+            Some(answer) if self.tasks[message.task].attempt == message.attempt => {
+                self.on_response(message.task, message.key, answer);
             }
             Some(_) => {}
         }
     }
 
-    /// What a key does. Its home is always the same one.
-    fn ask(&mut self, key: usize, ask: &Ask) -> Answer {
+    /// Executes a request at a key, which always has the same proposer.
+    fn handle(&mut self, key: usize, key_request: &ModelKeyRequest) -> KeyResponse {
         let ballot = Ballot::above(Ballot::NONE, Epoch(1), NodeId(1), 1);
-        let (home, record) = &mut self.keys[key];
-        let requests = match ask {
-            Ask::Look => return Answer::Seen(Box::new(record.clone())),
-            Ask::Take(request) => std::slice::from_ref(request),
-            Ask::Forget(id) => {
-                home.finished(*id);
+        let (proposer, record) = &mut self.keys[key];
+        let requests = match key_request {
+            ModelKeyRequest::Read => return KeyResponse::Record(Box::new(record.clone())),
+            ModelKeyRequest::Step(request) => std::slice::from_ref(request),
+            ModelKeyRequest::Forget(id) => {
+                proposer.finished(*id);
                 &[]
             }
         };
-        let (next, mut came) = home.next(ballot, record, requests, 0);
-        let is_refused = matches!(came.first(), Some(Ok(outcome)) if !outcome.is_done());
-        if !(is_refused && self.bug == Some(Bug::ForgetRefusal)) {
+        let (next, mut result) = proposer.next(ballot, record, requests, 0);
+        let is_refused = matches!(result.first(), Some(Ok(outcome)) if !outcome.is_done());
+        if !(is_refused && self.bug == Some(TransactionBug::ForgetRefusal)) {
             *record = next;
         }
-        self.heard = self.heard.max(record.stamp.step);
-        let came = came.pop().unwrap_or(Ok(Outcome::Kept { revision: 0 }));
-        if let Ask::Take(Request { id, phase: Phase::Commit { others }, .. }) = ask
-            && came.is_ok_and(|outcome| outcome.is_done())
+        self.max_step = self.max_step.max(record.stamp.step);
+        let result = result.pop().unwrap_or(Ok(ChangeOutcome::Unchanged { revision: 0 }));
+        if let ModelKeyRequest::Step(ChangeRequest {
+            id,
+            phase: TransactionPhase::Commit { others },
+            ..
+        }) = key_request
+            && result.is_ok_and(|outcome| outcome.is_done())
             && !others.is_empty()
         {
-            self.tell(key, *id, &others.clone());
+            self.finish_other_keys(key, *id, &others.clone());
         }
-        Answer::Took(came)
+        KeyResponse::Applied(result)
     }
 
-    /// The anchor's home tells the others. It may die over it, which is the same as if the messages were lost.
-    fn tell(&mut self, anchor: usize, id: u128, others: &[Bytes]) {
-        if self.bug == Some(Bug::ForgetEarly) {
-            self.ask(anchor, &Ask::Forget(id));
+    /// Sends the commit from the anchor's proposer to the other keys. A crash at this point is
+    /// equivalent to losing the messages.
+    fn finish_other_keys(&mut self, anchor: usize, id: u128, others: &[Bytes]) {
+        if self.bug == Some(TransactionBug::ForgetEarly) {
+            self.handle(anchor, &ModelKeyRequest::Forget(id));
         }
         let Some(task) = self.tasks.iter().position(|task| u128::from(task.first) == id) else {
             return;
         };
-        let finish = self.step(task, Phase::Finish { commit: true });
+        let finish = self.step(task, TransactionPhase::Finish { commit: true });
         let keys: Vec<usize> =
             (0..KEYS.len()).filter(|key| others.iter().any(|other| other == KEYS[*key])).collect();
-        let is_told = self.chance.random_bool(0.5);
+        let is_delivered = self.rng.random_bool(0.5);
         for key in keys {
-            match is_told {
-                true => drop(self.ask(key, &Ask::Take(finish.clone()))),
-                false => self.go_alone(key, Ask::Take(finish.clone())),
+            match is_delivered {
+                true => drop(self.handle(key, &ModelKeyRequest::Step(finish.clone()))),
+                false => self.send_one_way(key, ModelKeyRequest::Step(finish.clone())),
             }
         }
-        if is_told {
-            self.ask(anchor, &Ask::Forget(id));
+        if is_delivered {
+            self.handle(anchor, &ModelKeyRequest::Forget(id));
         }
     }
 
-    /// A message whose answer nobody waits for.
-    fn go_alone(&mut self, key: usize, ask: Ask) {
-        self.messages.push(Message { task: 0, turn: u32::MAX, key, ask, answer: None });
+    /// Sends a message whose response is ignored.
+    fn send_one_way(&mut self, key: usize, key_request: ModelKeyRequest) {
+        self.messages.push(TransactionMessage {
+            task: 0,
+            attempt: u32::MAX,
+            key,
+            key_request,
+            answer: None,
+        });
     }
 
-    fn hear(&mut self, task: usize, key: usize, answer: Answer) {
+    fn on_response(&mut self, task: usize, key: usize, answer: KeyResponse) {
         match (self.tasks[task].at, answer) {
-            (At::Placing, Answer::Took(Ok(outcome))) if outcome.is_done() => {
+            (TransactionStage::Preparing, KeyResponse::Applied(Ok(outcome)))
+                if outcome.is_done() =>
+            {
                 self.placed(task, key, outcome)
             }
-            (At::Placing, Answer::Took(Err(Unanswerable::Held(_)))) => {
-                self.tasks[task].at = At::Held(key);
+            (TransactionStage::Preparing, KeyResponse::Applied(Err(ProposalError::Held(_)))) => {
+                self.tasks[task].at = TransactionStage::Held(key);
             }
-            (At::Placing, Answer::Took(_)) => self.decide(task, false),
-            (At::Placing, Answer::Seen(record)) => self.read(task, key, *record),
-            (At::Ending(other), Answer::Took(came)) => self.free(task, other, came.is_ok()),
-            (At::Freeing, _) => self.place(task),
-            (At::Deciding, Answer::Took(Err(Unanswerable::Held(_)))) => {
-                self.tasks[task].at = At::Held(key);
+            (TransactionStage::Preparing, KeyResponse::Applied(_)) => self.decide(task, false),
+            (TransactionStage::Preparing, KeyResponse::Record(record)) => {
+                self.read(task, key, *record)
             }
-            (At::Deciding, Answer::Took(came)) => self.decided(task, came),
-            (At::Asking(other), Answer::Seen(anchor)) => {
+            (TransactionStage::Ending(other), KeyResponse::Applied(result)) => {
+                self.free(task, other, result.is_ok())
+            }
+            (TransactionStage::Freeing, _) => self.prepare(task),
+            (TransactionStage::Deciding, KeyResponse::Applied(Err(ProposalError::Held(_)))) => {
+                self.tasks[task].at = TransactionStage::Held(key);
+            }
+            (TransactionStage::Deciding, KeyResponse::Applied(result)) => {
+                self.decided(task, result)
+            }
+            (TransactionStage::QueryingAnchor(other), KeyResponse::Record(anchor)) => {
                 let held = self.tasks[task].seen.clone().expect("it was read");
-                match anchor.standing(other.id, other.since) {
-                    Standing::NotCommitted => self.found(task, &held),
-                    Standing::Committed => self.found(task, &held.as_intended()),
-                    Standing::Unknown => {
-                        self.go(task, At::LookingAgain(other), vec![(other.at, Ask::Look)]);
+                match anchor.transaction_status(other.id, other.since) {
+                    TransactionStatus::NotCommitted => self.found(task, &held),
+                    TransactionStatus::Committed => self.found(task, &held.with_intent_applied()),
+                    TransactionStatus::Unknown => {
+                        self.send_all(
+                            task,
+                            TransactionStage::Rereading(other),
+                            vec![(other.at, ModelKeyRequest::Read)],
+                        );
                     }
                 }
             }
-            (At::LookingAgain(other), Answer::Seen(now)) => {
+            (TransactionStage::Rereading(other), KeyResponse::Record(now)) => {
                 let held = self.tasks[task].seen.clone().expect("it was read");
                 match now.intent().is_some_and(|intent| intent.id == other.id) {
                     true => self.found(task, &held),
-                    false => self.place(task),
+                    false => self.prepare(task),
                 }
             }
             (_, _) => {}
         }
     }
 
-    fn placed(&mut self, task: usize, key: usize, outcome: Outcome) {
+    fn placed(&mut self, task: usize, key: usize, outcome: ChangeOutcome) {
         let one = &mut self.tasks[task];
-        let place = one.parts.iter().position(|(of, _)| *of == key).expect("it was asked");
-        one.placed[place] = Some(outcome);
+        let index = one
+            .parts
+            .iter()
+            .position(|(part_key, _)| *part_key == key)
+            .expect("the key is part of the transaction");
+        one.placed[index] = Some(outcome);
         if one.placed[1..].iter().any(Option::is_none) {
             return;
         }
         let parts = one.parts.clone();
-        for (key, wish) in &parts[1..] {
-            let is_early = self.bug == Some(Bug::FinishEarly);
-            let is_unheld =
-                self.bug == Some(Bug::CheckWithoutHold) && matches!(wish, Wish::Check(_));
+        for (key, operation) in &parts[1..] {
+            let is_early = self.bug == Some(TransactionBug::FinishEarly);
+            let is_unheld = self.bug == Some(TransactionBug::CheckWithoutHold)
+                && matches!(operation, StrongOperation::Check(_));
             if is_early || is_unheld {
-                let finish = self.step(task, Phase::Finish { commit: is_early });
-                self.ask(*key, &Ask::Take(finish));
+                let finish = self.step(task, TransactionPhase::Finish { commit: is_early });
+                self.handle(*key, &ModelKeyRequest::Step(finish));
             }
         }
-        if self.bug == Some(Bug::AnswerEarly) {
+        if self.bug == Some(TransactionBug::AnswerEarly) {
             self.answer(task, true);
         }
         self.decide(task, true);
@@ -505,24 +581,28 @@ impl World {
         let parts = &self.tasks[task].parts;
         let others = parts[1..].iter().map(|(key, _)| KEYS[*key].into()).collect();
         let decide = match commit {
-            true => self.change(task, 0, Phase::Commit { others }),
-            false => self.step(task, Phase::Cancel),
+            true => self.change(task, 0, TransactionPhase::Commit { others }),
+            false => self.step(task, TransactionPhase::Cancel),
         };
-        self.go(task, At::Deciding, vec![(parts[0].0, Ask::Take(decide))]);
+        self.send_all(
+            task,
+            TransactionStage::Deciding,
+            vec![(parts[0].0, ModelKeyRequest::Step(decide))],
+        );
     }
 
-    fn decided(&mut self, task: usize, came: Came) {
-        let was_asked_twice = self.tasks[task].is_doubled
+    fn decided(&mut self, task: usize, result: StepResult) {
+        let was_sent_twice = self.tasks[task].is_doubled
             || self.tasks[task].repeats.is_some()
             || self.tasks.iter().any(|other| other.repeats == Some(task));
-        let is_cancelled = match came {
-            Err(Unanswerable::Forgotten) => {
-                !was_asked_twice || self.bug == Some(Bug::ForgottenIsCancelled)
+        let is_cancelled = match result {
+            Err(ProposalError::Forgotten) => {
+                !was_sent_twice || self.bug == Some(TransactionBug::ForgottenIsCancelled)
             }
             Err(_) => true,
             Ok(outcome) => !outcome.is_done(),
         };
-        if let Some(outcome) = came.ok().filter(Outcome::is_done) {
+        if let Some(outcome) = result.ok().filter(ChangeOutcome::is_done) {
             self.tasks[task].placed[0] = Some(outcome);
             self.answer(task, true);
         } else if is_cancelled {
@@ -530,55 +610,60 @@ impl World {
             let keys: Vec<usize> =
                 self.tasks[task].parts[1..].iter().map(|(key, _)| *key).collect();
             for key in keys {
-                let finish = self.step(task, Phase::Finish { commit: false });
-                self.go_alone(key, Ask::Take(finish));
+                let finish = self.step(task, TransactionPhase::Finish { commit: false });
+                self.send_one_way(key, ModelKeyRequest::Step(finish));
             }
         }
-        self.tasks[task].at = At::Over;
+        self.tasks[task].at = TransactionStage::Over;
     }
 
-    fn read(&mut self, task: usize, key: usize, record: Record) {
-        match record.intent().map(|intent| Other::of(intent, key)) {
-            Some(other) if self.bug != Some(Bug::ReadPastIntent) => {
+    fn read(&mut self, task: usize, key: usize, record: RegisterRecord) {
+        match record.intent().map(|intent| BlockingTransaction::from_intent(intent, key)) {
+            Some(other) if self.bug != Some(TransactionBug::ReadPastIntent) => {
                 self.tasks[task].seen = Some(record);
-                self.go(task, At::Asking(other), vec![(other.anchor, Ask::Look)]);
+                self.send_all(
+                    task,
+                    TransactionStage::QueryingAnchor(other),
+                    vec![(other.anchor, ModelKeyRequest::Read)],
+                );
             }
             Some(_) | None => self.found(task, &record),
         }
     }
 
-    fn found(&mut self, task: usize, record: &Record) {
+    fn found(&mut self, task: usize, record: &RegisterRecord) {
         let number =
             |value: &Bytes| std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
         let value = record.value.as_ref().and_then(number);
         let op = self.tasks[task].first;
-        self.say(op, Says::Found { revision: record.revision, value });
-        self.told[task] = true;
-        self.tasks[task].at = At::Over;
+        self.record_response(op, StrongResult::Found { revision: record.revision, value });
+        self.answered[task] = true;
+        self.tasks[task].at = TransactionStage::Over;
     }
 
-    /// The client hears what became of its transaction, from whomever it has asked.
+    /// Records the first response that the client receives for its transaction.
     fn answer(&mut self, task: usize, is_committed: bool) {
-        let of = self.tasks[task].repeats.unwrap_or(task);
-        if std::mem::replace(&mut self.told[of], true) {
+        let original = self.tasks[task].repeats.unwrap_or(task);
+        if std::mem::replace(&mut self.answered[original], true) {
             return;
         }
-        let Task { first, placed, .. } = &self.tasks[task];
+        let TransactionTask { first, placed, .. } = &self.tasks[task];
         let (first, placed) = (*first, placed.clone());
         for (op, outcome) in (first..).zip(placed) {
-            self.say(
+            self.record_response(
                 op,
                 match outcome {
                     _ if !is_committed => {
-                        let (effect, code) = (atoll_check::Effect::NotApplied, "aborted".into());
-                        Says::Failed { effect, code }
+                        let (effect, code) =
+                            (atoll_check::FailureEffect::NotApplied, "aborted".into());
+                        StrongResult::Failed { effect, code }
                     }
-                    Some(Outcome::Done { revision, before, sum }) => {
-                        Says::Done { revision, before, sum }
+                    Some(ChangeOutcome::Done { revision, before, sum }) => {
+                        StrongResult::Done { revision, before, sum }
                     }
-                    Some(Outcome::Kept { revision }) => Says::Met { revision },
-                    _ => Says::Failed {
-                        effect: atoll_check::Effect::Unknown,
+                    Some(ChangeOutcome::Unchanged { revision }) => StrongResult::Met { revision },
+                    _ => StrongResult::Failed {
+                        effect: atoll_check::FailureEffect::Unknown,
                         code: "forgotten".into(),
                     },
                 },
@@ -586,8 +671,8 @@ impl World {
         }
     }
 
-    fn say(&mut self, op: u64, reply: Says) {
+    fn record_response(&mut self, op: u64, reply: StrongResult) {
         self.now += 1;
-        self.events.push(Event::Decided(Decided { op, at_us: self.now, reply }));
+        self.events.push(HistoryEvent::StrongEnd(StrongCompletion { op, at_us: self.now, reply }));
     }
 }

@@ -1,84 +1,89 @@
-//! The laws of the join, names, generations, bounds, bytes.
+//! Tests of the join laws, name resolution, generations, limits and encoding.
 
-use atoll_ring::Level;
+use atoll_ring::ConsistencyLevel;
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
     access::AccessChange,
-    bucket::{Properties, Property},
+    bucket::{BucketProperty, Properties},
 };
 
-fn creation(name: &str, kind: Kind, n: u8) -> Creation {
-    Creation { name: name.into(), kind, n: Some(n), properties: Properties::default() }
+fn creation(name: &str, kind: Kind, n: u8) -> BucketSpec {
+    BucketSpec { name: name.into(), kind, n: Some(n), properties: Properties::default() }
 }
 
 fn create(registry: &mut Registry, name: &str, kind: Kind, n: u8) -> BucketId {
-    registry.create(&creation(name, kind, n), 3, 1).expect("it can be").0
+    registry.create(&creation(name, kind, n), 3, 1).expect("the definition is valid").0
 }
 
-/// One step of somebody's, in a world of few names so that they meet.
+/// An operation on one node. Few names are used, so that conflicts are likely.
 #[derive(Clone, Debug)]
-enum Step {
+enum RegistryAction {
     Create(u8, Kind, u8),
-    /// The so-manieth bucket.
+    /// Alters the bucket at this index.
     Alter(usize, u8),
     Drop(usize),
-    /// Everybody may write, or may not any more.
+    /// Adds or removes the default grant.
     Open(bool),
-    /// Another node's registry is heard of.
-    Hear(usize),
+    /// Merges another node's registry.
+    Merge(usize),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = RegistryAction> {
     let kind = prop::sample::select(vec![Kind::Register, Kind::Counter]);
     prop_oneof![
-        (0u8..3, kind, 1u8..3).prop_map(|(name, kind, n)| Step::Create(name, kind, n)),
-        (0usize..6, 1u8..3).prop_map(|(which, level)| Step::Alter(which, level)),
-        (0usize..6).prop_map(Step::Drop),
-        any::<bool>().prop_map(Step::Open),
-        (0usize..3).prop_map(Step::Hear),
+        (0u8..3, kind, 1u8..3).prop_map(|(name, kind, n)| RegistryAction::Create(name, kind, n)),
+        (0usize..6, 1u8..3).prop_map(|(position, level)| RegistryAction::Alter(position, level)),
+        (0usize..6).prop_map(RegistryAction::Drop),
+        any::<bool>().prop_map(RegistryAction::Open),
+        (0usize..3).prop_map(RegistryAction::Merge),
     ]
 }
 
-/// Three registries that nodes can come to.
+/// Generates three registries by applying random operations.
 fn reachable() -> impl Strategy<Value = [Registry; 3]> {
     prop::collection::vec((0usize..3, step()), 0..40).prop_map(|steps| {
         let mut nodes = [0; 3].map(|_| Registry::new(3));
-        for (at, step) in steps {
+        for (index, step) in steps {
             let others = nodes.clone();
-            let node = u32::try_from(at).expect("small");
-            let registry = &mut nodes[at];
-            let nth =
-                |registry: &Registry, which: usize| registry.entries().map(|(id, _)| id).nth(which);
+            let node = u32::try_from(index).expect("small");
+            let registry = &mut nodes[index];
+            let nth = |registry: &Registry, position: usize| {
+                registry.entries().map(|(id, _)| id).nth(position)
+            };
             match step {
-                Step::Create(name, kind, n) => {
+                RegistryAction::Create(name, kind, n) => {
                     let _ = registry.create(&creation(&format!("b{name}"), kind, n), 3, node);
                 }
-                Step::Alter(which, level) => {
-                    let r = Some(Level::Count(level));
+                RegistryAction::Alter(which, level) => {
+                    let r = Some(ConsistencyLevel::Count(level));
                     let set = Properties { r, ..Properties::default() };
-                    let alteration = Alteration { set, unset: Vec::new() };
+                    let alteration = PropertyUpdate { set, unset: Vec::new() };
                     if let Some(id) = nth(registry, which) {
                         let _ = registry.alter(id, &alteration, node);
                     }
                 }
-                Step::Open(is_open) => {
-                    let mut access = Access::clone(registry.access());
-                    let grant = Access::default().grants().next().expect("of everybody").clone();
+                RegistryAction::Open(is_open) => {
+                    let mut access = AccessControl::clone(registry.access());
+                    let grant = AccessControl::default()
+                        .grants()
+                        .next()
+                        .expect("the default grant")
+                        .clone();
                     let change = match is_open {
                         true => AccessChange::Grant(grant),
                         false => AccessChange::Ungrant(grant),
                     };
-                    access.change(&change, node, 0).expect("it is known");
+                    access.change(&change, node, 0).expect("the grant exists");
                     registry.set_access(access);
                 }
-                Step::Drop(which) => {
+                RegistryAction::Drop(which) => {
                     if let Some(id) = nth(registry, which) {
                         let _ = registry.drop_bucket(id);
                     }
                 }
-                Step::Hear(from) => drop(registry.join(&others[from])),
+                RegistryAction::Merge(from) => drop(registry.join(&others[from])),
             }
         }
         nodes
@@ -88,14 +93,18 @@ fn reachable() -> impl Strategy<Value = [Registry; 3]> {
 fn joined(a: &Registry, b: &Registry) -> Registry {
     let mut joined = a.clone();
     let changed = joined.join(b);
-    assert_eq!(changed.is_empty(), joined.entries().eq(a.entries()), "what has changed is said");
+    assert_eq!(
+        changed.is_empty(),
+        joined.entries().eq(a.entries()),
+        "join reports the changed buckets"
+    );
     joined
 }
 
 proptest! {
-    /// Commutative, associative, idempotent, monotone, and equal ones have equal bytes.
+    /// The join is also monotonic, and equal registries have equal encodings.
     #[test]
-    fn laws_of_the_join([a, b, c] in reachable()) {
+    fn join_is_commutative_associative_and_idempotent([a, b, c] in reachable()) {
         prop_assert_eq!(joined(&a, &b), joined(&b, &a));
         prop_assert_eq!(joined(&a, &b).encode(), joined(&b, &a).encode());
         prop_assert_eq!(joined(&joined(&a, &b), &c), joined(&a, &joined(&b, &c)));
@@ -103,16 +112,16 @@ proptest! {
         let both = joined(&a, &b);
         prop_assert_eq!(joined(&both, &a), both.clone());
         for (id, entry) in a.entries().chain(b.entries()) {
-            let kept = both.entry(id).expect("nothing is forgotten");
-            prop_assert!(!entry.dropped || kept.dropped, "a drop is for ever");
-            prop_assert!(entry.version <= kept.version);
+            let merged = both.entry(id).expect("no entry is lost");
+            prop_assert!(!entry.dropped || merged.dropped, "a drop is permanent");
+            prop_assert!(entry.version <= merged.version);
         }
         prop_assert_eq!(both.digest() == a.digest(), both == a);
     }
 
-    /// Bytes come back as they were; cut anywhere, and with a byte behind, they are none.
+    /// The encoding round-trips, and truncated or extended input is rejected.
     #[test]
-    fn bytes_come_back([a, b, _] in reachable()) {
+    fn encoding_round_trips_and_rejects_wrong_lengths([a, b, _] in reachable()) {
         let registry = joined(&a, &b);
         let bytes = registry.encode();
         prop_assert_eq!(Registry::decode(&bytes, 3), Ok(registry.clone()));
@@ -123,158 +132,177 @@ proptest! {
         prop_assert_eq!(Registry::decode(&longer, 3), Err(RegistryError::Malformed));
     }
 
-    /// Any bytes are a registry in its one form, or none.
+    /// Random bytes are either rejected or a canonical encoding.
     #[test]
-    fn noise_is_harmless(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn random_bytes_decode_only_if_canonical(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(registry) = Registry::decode(&bytes, 3) {
             prop_assert_eq!(registry.encode(), bytes);
         }
     }
 }
 
-/// Two that were created apart under one name: the smaller id has the name, the other is read by its id, and which is
-/// which does not depend on who looks.
+/// If two buckets are created concurrently with the same name, every node resolves the name to the
+/// smaller ID. The other bucket is accessible by its ID.
 #[test]
-fn the_smallest_id_takes_the_name() {
-    let (mut here, mut there) = (Registry::new(3), Registry::new(3));
-    let register = create(&mut here, "a", Kind::Register, 3);
-    let counter = create(&mut there, "a", Kind::Counter, 3);
+fn conflicting_name_resolves_to_smallest_id() {
+    let (mut local, mut remote) = (Registry::new(3), Registry::new(3));
+    let register = create(&mut local, "a", Kind::Register, 3);
+    let counter = create(&mut remote, "a", Kind::Counter, 3);
     let (first, second) = (register.min(counter), register.max(counter));
-    let both = joined(&here, &there);
-    for both in [&both, &joined(&there, &here)] {
+    let both = joined(&local, &remote);
+    for both in [&both, &joined(&remote, &local)] {
         assert_eq!(both.resolve("a").map(|(id, _)| id), Ok(first));
         for id in [first, second] {
             for digits in [8, 9, 32] {
                 let text = format!("a@{}", &id.to_string()[..digits]);
                 assert_eq!(both.resolve(&text).map(|(id, _)| id), Ok(id));
                 assert_eq!(both.resolve(&text.to_uppercase().replace('A', "a")).is_ok(), {
-                    // digits may be capital, the name is as it was given
+                    // The digits may be uppercase, but the name must match exactly.
                     let capital = text.to_uppercase().replace('A', "a");
                     capital.starts_with("a@")
                 });
             }
         }
-        assert_eq!(both.living("a").len(), 2);
+        assert_eq!(both.live_entries("a").len(), 2);
     }
-    // the one that has the name goes: the other takes it
+    // After the first bucket is dropped, the name resolves to the second.
     let mut after = both.clone();
     assert_eq!(after.drop_bucket(first), Ok(true));
     assert_eq!(after.resolve("a").map(|(id, _)| id), Ok(second));
 }
 
-/// What does not lead to a bucket, and why.
 #[test]
-fn names_that_lead_nowhere() {
+fn unresolvable_names_return_specific_errors() {
     let mut registry = Registry::new(3);
     let id = create(&mut registry, "a", Kind::Register, 3);
     let unresolved = |registry: &Registry, text: &str| registry.resolve(text).err();
     let name = || "b".to_owned();
-    assert_eq!(unresolved(&registry, "b"), Some(Unresolved::Unknown { name: name() }));
+    assert_eq!(unresolved(&registry, "b"), Some(ResolveBucketError::Unknown { name: name() }));
     for text in ["a@", "a@1234567", "a@1234567g", &format!("a@{id}0")] {
         let text = text.to_owned();
-        assert_eq!(unresolved(&registry, &text), Some(Unresolved::NoId { text: text.clone() }));
+        assert_eq!(
+            unresolved(&registry, &text),
+            Some(ResolveBucketError::InvalidId { text: text.clone() })
+        );
     }
     let other = format!("b@{id}");
-    assert_eq!(unresolved(&registry, &other), Some(Unresolved::Unknown { name: other.clone() }));
-    registry.drop_bucket(id).expect("it is there");
+    assert_eq!(
+        unresolved(&registry, &other),
+        Some(ResolveBucketError::Unknown { name: other.clone() })
+    );
+    registry.drop_bucket(id).expect("the bucket exists");
     let name = "a".to_owned();
-    assert_eq!(unresolved(&registry, "a"), Some(Unresolved::Dropped { name }));
+    assert_eq!(unresolved(&registry, "a"), Some(ResolveBucketError::Dropped { name }));
 }
 
-/// Created again it is another bucket, of the next generation, whatever kind it was and is.
+/// A re-created bucket has the next generation and a new ID, regardless of its kind.
 #[test]
-fn dropping_ends_a_generation() {
+fn recreated_bucket_gets_next_generation() {
     let mut registry = Registry::new(3);
     let first = create(&mut registry, "a", Kind::Register, 3);
     assert_eq!(registry.drop_bucket(first), Ok(true));
     assert_eq!(registry.drop_bucket(first), Ok(false));
     let second = create(&mut registry, "a", Kind::Register, 3);
     assert_ne!(first, second);
-    registry.drop_bucket(second).expect("it is there");
+    registry.drop_bucket(second).expect("the bucket exists");
     let third = create(&mut registry, "a", Kind::Set, 2);
     assert_eq!(registry.entry(third).expect("made").definition.generation, 2);
-    let refused = registry.alter(first, &Alteration::default(), 1);
-    assert_eq!(refused, Err(Refused::Dropped { name: "a".to_owned().try_into().expect("good") }));
+    let refused = registry.alter(first, &PropertyUpdate::default(), 1);
+    assert_eq!(
+        refused,
+        Err(BucketChangeError::Dropped { name: "a".to_owned().try_into().expect("good") })
+    );
 }
 
-/// A name is taken by what it stands for; the very same again is no mistake and changes nothing.
+/// Repeating an identical creation succeeds and changes nothing.
 #[test]
-fn a_name_is_taken_once() {
+fn create_is_idempotent_and_rejects_conflicting_definitions() {
     let mut registry = Registry::new(3);
     let id = create(&mut registry, "a", Kind::Register, 2);
     let before = registry.clone();
     assert_eq!(registry.create(&creation("a", Kind::Register, 2), 3, 9), Ok((id, false)));
     for other in [creation("a", Kind::Register, 3), creation("a", Kind::Lww, 2)] {
         let refused = registry.create(&other, 3, 9);
-        assert!(matches!(refused, Err(Refused::Exists { n: 2, .. })), "{refused:?}");
+        assert!(matches!(refused, Err(BucketChangeError::Exists { n: 2, .. })), "{refused:?}");
     }
     let refused = registry.create(&creation("default", Kind::Register, 3), 3, 1);
-    assert_eq!(refused, Err(BadDefinition::Default.into()));
+    assert_eq!(refused, Err(DefinitionError::Default.into()));
     let refused = registry.create(&creation("b", Kind::Register, 4), 3, 1);
-    assert_eq!(refused, Err(BadDefinition::NAboveReplicas { n: 4, replicas: 3 }.into()));
+    assert_eq!(refused, Err(DefinitionError::NAboveReplicas { n: 4, replicas: 3 }.into()));
     assert_eq!(registry, before);
 }
 
-/// `default` is always there, can be altered, and cannot be dropped, nor by a node that says so.
+/// `default` always exists and can be altered. Neither a request nor a peer's registry can drop it.
 #[test]
-fn the_default_bucket_stays() {
+fn default_bucket_cannot_be_dropped() {
     let mut registry = Registry::new(3);
     let (id, _) = registry.resolve("default").expect("always there");
     assert_eq!(id, BucketId::default_bucket(3));
-    assert_eq!(registry.drop_bucket(id), Err(Refused::DefaultStays));
-    let set = Properties { w: Some(Level::All), ..Properties::default() };
-    assert_eq!(registry.alter(id, &Alteration { set, unset: Vec::new() }, 1), Ok(true));
-    let mut lying = registry.clone();
-    let dropped = Entry { dropped: true, ..Entry::clone(registry.entry(id).expect("there")) };
-    lying.entries.insert(id, Arc::new(dropped));
-    assert!(Registry::decode(&lying.encode(), 3).is_err());
-    assert!(Registry::new(3).join(&lying) == [id], "its properties are heard, its end is not");
-    let mut heard = Registry::new(3);
-    heard.join(&lying);
-    assert_eq!(heard, registry);
+    assert_eq!(registry.drop_bucket(id), Err(BucketChangeError::CannotDropDefault));
+    let set = Properties { w: Some(ConsistencyLevel::All), ..Properties::default() };
+    assert_eq!(registry.alter(id, &PropertyUpdate { set, unset: Vec::new() }, 1), Ok(true));
+    let mut forged = registry.clone();
+    let dropped =
+        RegistryEntry { dropped: true, ..RegistryEntry::clone(registry.entry(id).expect("there")) };
+    forged.entries.insert(id, Arc::new(dropped));
+    assert!(Registry::decode(&forged.encode(), 3).is_err());
+    assert!(
+        Registry::new(3).join(&forged) == [id],
+        "the properties are merged, but the drop is ignored"
+    );
+    let mut merged = Registry::new(3);
+    merged.join(&forged);
+    assert_eq!(merged, registry);
 }
 
-/// Altered on two sides under one number: the greater node wins, everywhere, and the next change counts on from there.
+/// If two nodes alter a bucket under the same version number, the higher node ID wins everywhere,
+/// and the next change increments that version.
 #[test]
-fn the_greater_version_wins() {
-    let mut here = Registry::new(3);
-    let id = create(&mut here, "a", Kind::Register, 3);
-    let mut there = here.clone();
-    let set = |r: u8| Alteration {
-        set: Properties { r: Some(Level::Count(r)), ..Properties::default() },
+fn concurrent_alterations_resolve_to_greater_version() {
+    let mut local = Registry::new(3);
+    let id = create(&mut local, "a", Kind::Register, 3);
+    let mut remote = local.clone();
+    let set = |r: u8| PropertyUpdate {
+        set: Properties { r: Some(ConsistencyLevel::Count(r)), ..Properties::default() },
         unset: Vec::new(),
     };
-    assert_eq!(here.alter(id, &set(1), 5), Ok(true));
-    assert_eq!(there.alter(id, &set(2), 4), Ok(true));
-    let both = joined(&here, &there);
+    assert_eq!(local.alter(id, &set(1), 5), Ok(true));
+    assert_eq!(remote.alter(id, &set(2), 4), Ok(true));
+    let both = joined(&local, &remote);
     let read = |registry: &Registry| {
         let entry = registry.entry(id).expect("there");
         (entry.definition.properties.r, entry.version)
     };
-    assert_eq!(read(&both), (Some(Level::Count(1)), Version { number: 2, node: 5 }));
+    assert_eq!(
+        read(&both),
+        (Some(ConsistencyLevel::Count(1)), PropertiesVersion { number: 2, node: 5 })
+    );
     let mut after = both.clone();
     assert_eq!(after.alter(id, &set(2), 1), Ok(true));
-    assert_eq!(read(&after), (Some(Level::Count(2)), Version { number: 3, node: 1 }));
+    assert_eq!(
+        read(&after),
+        (Some(ConsistencyLevel::Count(2)), PropertiesVersion { number: 3, node: 1 })
+    );
     assert_eq!(read(&joined(&both, &after)), read(&after));
-    // nothing new is no change
+    // An update that changes no value does not create a version.
     assert_eq!(after.alter(id, &set(2), 9), Ok(false));
-    let unset = Alteration { set: Properties::default(), unset: vec![Property::R] };
+    let unset = PropertyUpdate { set: Properties::default(), unset: vec![BucketProperty::R] };
     assert_eq!(after.alter(id, &unset, 9), Ok(true));
     assert_eq!(read(&after).0, None);
     let bad = set(4);
-    assert!(matches!(after.alter(id, &bad, 9), Err(Refused::Bad(_))));
+    assert!(matches!(after.alter(id, &bad, 9), Err(BucketChangeError::Invalid(_))));
 }
 
-/// There is room for so many, dropped ones included; what others have made is taken over beyond that.
+/// The limit includes dropped buckets. Buckets created by other nodes are merged even beyond it.
 #[test]
-fn there_is_a_bound() {
+fn bucket_limit_applies_to_create_but_not_to_join() {
     let mut registry = Registry::new(3);
     for number in 1..BUCKETS_MAX {
         let id = create(&mut registry, &format!("b{number}"), Kind::Register, 3);
-        registry.drop_bucket(id).expect("it is there");
+        registry.drop_bucket(id).expect("the bucket exists");
     }
     let refused = registry.create(&creation("one more", Kind::Register, 3), 3, 1);
-    assert_eq!(refused, Err(Refused::TooMany));
+    assert_eq!(refused, Err(BucketChangeError::TooMany));
     let mut other = Registry::new(3);
     let id = create(&mut other, "elsewhere", Kind::Register, 3);
     assert_eq!(registry.join(&other), [id]);
@@ -283,23 +311,28 @@ fn there_is_a_bound() {
     assert_eq!(Registry::decode(&many, 3), Err(RegistryError::TooMany { count: u32::MAX >> 3 }));
 }
 
-/// A bucket is made and dropped thousands of times. No id comes twice, each takes 17 bytes, and a node that was away brings none back.
+/// A bucket is created and dropped thousands of times. No ID repeats, each retired bucket takes 17
+/// bytes, and a node that was offline does not resurrect any of them.
 #[test]
-fn dropped_buckets_make_room() {
+fn retiring_dropped_buckets_frees_capacity() {
     let (mut registry, mut ids) = (Registry::new(3), std::collections::BTreeSet::new());
-    let mut away = Registry::new(3);
-    let wanted =
-        Creation { name: "daily".into(), kind: Kind::Set, n: None, properties: Default::default() };
-    away.create(&wanted, 3, 1).expect("there is room");
+    let mut offline = Registry::new(3);
+    let spec = BucketSpec {
+        name: "daily".into(),
+        kind: Kind::Set,
+        n: None,
+        properties: Default::default(),
+    };
+    offline.create(&spec, 3, 1).expect("the registry is not full");
     for _ in 0..3 * (BUCKETS_MAX - 1) {
-        let (id, _) = registry.create(&wanted, 3, 1).expect("room was made");
+        let (id, _) = registry.create(&spec, 3, 1).expect("dropped buckets were retired");
         assert!(ids.insert(id));
-        registry.drop_bucket(id).expect("it is there");
-        registry.make_room();
+        registry.drop_bucket(id).expect("the bucket exists");
+        registry.retire_dropped_if_full();
     }
     assert_eq!(registry.encode().len(), Registry::new(3).encode().len() + 4 + 17 * ids.len());
     assert_eq!(Registry::decode(&registry.encode(), 3).as_ref(), Ok(&registry));
-    assert_eq!(registry.join(&away), []);
-    away.join(&registry);
-    assert_eq!(away, registry);
+    assert_eq!(registry.join(&offline), []);
+    offline.join(&registry);
+    assert_eq!(offline, registry);
 }

@@ -1,31 +1,34 @@
-//! Each rule of recovery after a start, as a story that fails without the rule.
+//! One scenario for each rule of recovery after a start. Each fails without its rule.
 
 use std::time::Duration;
 
-use atoll_antientropy::{Agreed, State};
+use atoll_antientropy::{CrdtState, PaxosRecord};
 use atoll_node::{UnverifiedStart, mutation::Mutation};
-use atoll_paxos::{Ballot, Change, Condition, Home, Record, Request as Wish};
+use atoll_paxos::{
+    Ballot, ChangeCondition, ChangeRequest as PaxosRequest, Proposer, RegisterRecord, ValueChange,
+};
 use atoll_ring::{NodeId, QuorumRequest};
-use atoll_wire::{Get, Repair, Replicate, Reply, Request};
+use atoll_wire::{GetRequest, ReadRepairMode, ReplicateRequest, Reply, Request};
 use tokio::time::sleep;
 
 use super::{
-    DOUBT, check, is_accept,
-    stage::{KEY, Stage},
+    RECOVERY_TIME, check,
+    fixture::{KEY, StrongFixture},
+    is_accept,
 };
 
-/// Delivers the delayed proposal of a home that had prepared `ballot` and found "ann".
-async fn propose_late(stage: &Stage, ballot: Ballot, from: NodeId, to: NodeId) {
-    let unchanged = Wish::new(1, 0, Condition::None, Change::Put("ann".into()));
-    let (record, _) = Home::default().next(ballot, &Record::default(), &[unchanged], 0);
-    let state = State::of_agreed(Agreed {
+/// Delivers the delayed proposal of a proposer that had prepared `ballot` and found "ann".
+async fn propose_late(fixture: &StrongFixture, ballot: Ballot, from: NodeId, to: NodeId) {
+    let unchanged = PaxosRequest::new(1, 0, ChangeCondition::None, ValueChange::Put("ann".into()));
+    let (record, _) = Proposer::default().next(ballot, &RegisterRecord::default(), &[unchanged], 0);
+    let state = CrdtState::from_paxos_record(PaxosRecord {
         stamp: record.stamp.to_bytes(),
         revision: record.revision,
         operations: record.operations().into(),
         value: record.value,
     });
-    let accept = Replicate::durably(KEY.into(), state.encode().into());
-    stage.as_peer(from, to, Request::Replicate(accept)).await;
+    let accept = ReplicateRequest::durable(KEY.into(), state.encode().into());
+    fixture.as_peer(from, to, Request::Replicate(accept)).await;
 }
 
 /// The rolled-back owner can confirm its view, but not reach the other holder of the value.
@@ -33,44 +36,44 @@ async fn propose_late(stage: &Stage, ballot: Ballot, from: NodeId, to: NodeId) {
 fn rolled_back_owner_waits_for_both_other_owners() {
     for bug in [Mutation::SkipRecovery, Mutation::RecoverFromOne] {
         check(bug, async || {
-            let (mut stage, [a, b, c, _, _]) = Stage::start().await;
-            stage.cluster.unverified_start = UnverifiedStart::Wait;
-            let copy = stage.cluster.backup(a);
-            stage.cluster.isolate(c);
-            stage.put(a, "ann", Condition::Absent).await.expect("two of three");
-            stage.cluster.crash_all(&[a, b]);
-            stage.cluster.restore(a, &copy);
-            stage.cluster.heal();
-            stage.cluster.release_exchange();
-            stage.cluster.boot(a).await;
-            stage.cluster.settle().await;
-            stage.put(c, "ben", Condition::Absent).await.is_err()
+            let (mut fixture, [a, b, c, _, _]) = StrongFixture::start().await;
+            fixture.cluster.unverified_start = UnverifiedStart::Wait;
+            let copy = fixture.cluster.backup(a);
+            fixture.cluster.isolate(c);
+            fixture.put(a, "ann", ChangeCondition::Absent).await.expect("two of three");
+            fixture.cluster.crash_all(&[a, b]);
+            fixture.cluster.restore(a, &copy);
+            fixture.cluster.heal();
+            fixture.cluster.enable_anti_entropy();
+            fixture.cluster.boot(a).await;
+            fixture.cluster.settle().await;
+            fixture.put(c, "ben", ChangeCondition::Absent).await.is_err()
         });
     }
 }
 
-/// An owner forgets its promise and accepts a change of the former home. Then the proposal for that
-/// promise arrives.
+/// An owner loses its promise and accepts a write from the former proposer. Then the proposal for
+/// that promise arrives.
 #[test]
-fn forgotten_promise_is_taken_over_from_the_peers() {
+fn lost_promise_is_recovered_from_the_peers() {
     for is_wiped in [false, true] {
         check(Mutation::SkipPromiseTransfer, async || {
-            let (mut stage, [a, b, c]) = Stage::start().await;
-            stage.cluster.release_exchange();
-            stage.put(a, "ann", Condition::None).await.expect("up");
-            stage.cluster.settle().await;
-            let copy = stage.cluster.backup(c);
-            let ballot = stage.prepare(b, &[b, c]).await;
-            stage.cluster.crash(c);
+            let (mut fixture, [a, b, c]) = StrongFixture::start().await;
+            fixture.cluster.enable_anti_entropy();
+            fixture.put(a, "ann", ChangeCondition::None).await.expect("up");
+            fixture.cluster.settle().await;
+            let copy = fixture.cluster.backup(c);
+            let ballot = fixture.prepare(b, &[b, c]).await;
+            fixture.cluster.crash(c);
             match is_wiped {
-                true => stage.cluster.wipe(c),
-                false => stage.cluster.restore(c, &copy),
+                true => fixture.cluster.wipe(c),
+                false => fixture.cluster.restore(c, &copy),
             }
-            stage.cluster.boot(c).await;
-            sleep(DOUBT).await;
-            stage.put(a, "ben", Condition::None).await.expect("up");
-            propose_late(&stage, ballot, b, c).await;
-            stage.get(c, KEY).await.expect("up") == "ben"
+            fixture.cluster.boot(c).await;
+            sleep(RECOVERY_TIME).await;
+            fixture.put(a, "ben", ChangeCondition::None).await.expect("up");
+            propose_late(&fixture, ballot, b, c).await;
+            fixture.get(c, KEY).await.expect("up") == "ben"
         });
     }
 }
@@ -80,30 +83,37 @@ fn forgotten_promise_is_taken_over_from_the_peers() {
 #[test]
 fn vote_from_before_a_restart_does_not_count() {
     check(Mutation::SkipRestartFence, async || {
-        let (mut stage, [a, b, c, d]) = Stage::start().await;
-        stage.put(a, "ann", Condition::None).await.expect("up");
-        stage.cluster.settle().await;
-        let copy = stage.cluster.backup(a);
-        stage.lose(&[b, c], is_accept);
-        stage.put(a, "ben", Condition::None).await.expect_err("only the home accepts");
-        stage.lose(&[b, c], |_| false);
-        stage.cluster.network.cut(d, c);
-        stage.cluster.network.slow(d, b, Duration::from_millis(400));
-        stage.cluster.settle().await;
+        let (mut fixture, [a, b, c, d]) = StrongFixture::start().await;
+        fixture.put(a, "ann", ChangeCondition::None).await.expect("up");
+        fixture.cluster.settle().await;
+        let copy = fixture.cluster.backup(a);
+        fixture.drop_requests(&[b, c], is_accept);
+        fixture.put(a, "ben", ChangeCondition::None).await.expect_err("only the proposer accepts");
+        fixture.drop_requests(&[b, c], |_| false);
+        fixture.cluster.network.cut(d, c);
+        fixture.cluster.network.set_delay(d, b, Duration::from_millis(400));
+        fixture.cluster.settle().await;
 
-        let (client, quorum) = (stage.bucket.client().clone(), QuorumRequest::default());
-        let get =
-            Get { key: KEY.into(), session: None, quorum, repair: Repair::Async, newer_than: None };
+        let (client, quorum) = (fixture.bucket.client().clone(), QuorumRequest::default());
+        let get = GetRequest {
+            key: KEY.into(),
+            session: None,
+            quorum,
+            repair: ReadRepairMode::Async,
+            newer_than: None,
+        };
         let first = tokio::spawn(async move { client.call(d, Request::Get(get), 20_000).await });
         sleep(Duration::from_millis(500)).await;
-        stage.cluster.crash(a);
-        stage.cluster.restore(a, &copy);
-        stage.cluster.boot(a).await;
-        stage.cluster.node(a).hold_exchange(false);
-        let Ok(Reply::Found(first)) = first.await.expect("it ends") else { panic!("no answer") };
-        let has_shown_ben = first.reading.windows(3).any(|bytes| bytes == b"ben");
-        stage.cluster.crash(b);
-        !has_shown_ben || stage.get(c, KEY).await.expect("two are up") == "ben"
+        fixture.cluster.crash(a);
+        fixture.cluster.restore(a, &copy);
+        fixture.cluster.boot(a).await;
+        fixture.cluster.node(a).pause_anti_entropy(false);
+        let Ok(Reply::Found(first)) = first.await.expect("the task completes") else {
+            panic!("no answer")
+        };
+        let returned_ben = first.reading.windows(3).any(|bytes| bytes == b"ben");
+        fixture.cluster.crash(b);
+        !returned_ben || fixture.get(c, KEY).await.expect("two are up") == "ben"
     });
 }
 
@@ -112,51 +122,51 @@ fn vote_from_before_a_restart_does_not_count() {
 #[test]
 fn copied_record_is_not_a_vote() {
     check(Mutation::CopyIsVote, async || {
-        let (mut stage, [a, b, c]) = Stage::start().await;
-        stage.put(a, "ann", Condition::None).await.expect("up");
-        stage.lose(&[b, c], is_accept);
-        stage.put(a, "ben", Condition::None).await.expect_err("only the home accepts");
-        stage.lose(&[b, c], |_| false);
-        let ballot = stage.prepare(b, &[b, c]).await;
-        stage.cluster.isolate(b);
-        stage.cluster.crash(c);
-        stage.cluster.release_exchange();
-        stage.cluster.boot(c).await;
-        stage.cluster.settle().await;
-        assert_eq!(stage.get(c, KEY).await.expect("two are up"), "ben");
-        stage.cluster.crash(c);
-        stage.cluster.heal();
-        propose_late(&stage, ballot, a, b).await;
-        stage.cluster.settle().await;
-        stage.get(b, KEY).await.expect("two are up") == "ben"
+        let (mut fixture, [a, b, c]) = StrongFixture::start().await;
+        fixture.put(a, "ann", ChangeCondition::None).await.expect("up");
+        fixture.drop_requests(&[b, c], is_accept);
+        fixture.put(a, "ben", ChangeCondition::None).await.expect_err("only the proposer accepts");
+        fixture.drop_requests(&[b, c], |_| false);
+        let ballot = fixture.prepare(b, &[b, c]).await;
+        fixture.cluster.isolate(b);
+        fixture.cluster.crash(c);
+        fixture.cluster.enable_anti_entropy();
+        fixture.cluster.boot(c).await;
+        fixture.cluster.settle().await;
+        assert_eq!(fixture.get(c, KEY).await.expect("two are up"), "ben");
+        fixture.cluster.crash(c);
+        fixture.cluster.heal();
+        propose_late(&fixture, ballot, a, b).await;
+        fixture.cluster.settle().await;
+        fixture.get(b, KEY).await.expect("two are up") == "ben"
     });
 }
 
-/// The same, but a new owner takes the place of the one with the copy before the read.
+/// Like the previous test, but a new owner replaces the one with the copy before the read.
 #[test]
 fn copied_record_does_not_become_a_vote_in_a_move() {
     check(Mutation::MovedRecordIsVote, async || {
-        let (mut stage, [a, b, c, d]) = Stage::start().await;
-        stage.put(a, "ann", Condition::None).await.expect("up");
-        stage.lose(&[b, c], is_accept);
-        stage.put(a, "ben", Condition::None).await.expect_err("only the home accepts");
-        stage.lose(&[b, c], |_| false);
-        let ballot = stage.prepare(b, &[b, c]).await;
-        propose_late(&stage, ballot, a, b).await;
-        stage.cluster.crash_all(&[b, c]);
-        stage.cluster.release_exchange();
-        stage.cluster.boot(c).await;
-        stage.cluster.settle().await;
-        stage.begin_move([d, a, b]).await;
+        let (mut fixture, [a, b, c, d]) = StrongFixture::start().await;
+        fixture.put(a, "ann", ChangeCondition::None).await.expect("up");
+        fixture.drop_requests(&[b, c], is_accept);
+        fixture.put(a, "ben", ChangeCondition::None).await.expect_err("only the proposer accepts");
+        fixture.drop_requests(&[b, c], |_| false);
+        let ballot = fixture.prepare(b, &[b, c]).await;
+        propose_late(&fixture, ballot, a, b).await;
+        fixture.cluster.crash_all(&[b, c]);
+        fixture.cluster.enable_anti_entropy();
+        fixture.cluster.boot(c).await;
+        fixture.cluster.settle().await;
+        fixture.begin_move([d, a, b]).await;
         tokio::time::sleep(std::time::Duration::from_secs(60)).await;
-        let partitions = vec![(stage.partition, stage.cluster.view.epoch())];
-        stage.change_ring(d, atoll_ring::Command::Finish { partitions }).await;
-        assert_eq!(stage.get(d, KEY).await.expect("two are up"), "ben");
-        stage.cluster.boot(b).await;
-        stage.cluster.settle().await;
-        stage.cluster.crash(a);
-        stage.cluster.settle().await;
-        stage.get(b, KEY).await.expect("two are up") == "ben"
+        let partitions = vec![(fixture.partition, fixture.cluster.view.epoch())];
+        fixture.change_ring(d, atoll_ring::MembershipCommand::Finish { partitions }).await;
+        assert_eq!(fixture.get(d, KEY).await.expect("two are up"), "ben");
+        fixture.cluster.boot(b).await;
+        fixture.cluster.settle().await;
+        fixture.cluster.crash(a);
+        fixture.cluster.settle().await;
+        fixture.get(b, KEY).await.expect("two are up") == "ben"
     });
 }
 
@@ -164,26 +174,26 @@ fn copied_record_does_not_become_a_vote_in_a_move() {
 #[test]
 fn cleanly_stopped_node_waits_for_its_witness() {
     check(Mutation::SkipWitnesses, async || {
-        let (mut stage, [a, b, c]) = Stage::start().await;
-        stage.cluster.unverified_start = UnverifiedStart::Wait;
-        stage.cluster.release_exchange();
-        stage.cluster.crash(a);
-        stage.cluster.boot(a).await;
-        stage.cluster.settle().await;
-        stage.cluster.isolate(c);
-        stage.cluster.settle().await;
-        stage.cluster.stop(a).await;
-        stage.cluster.crash(a);
-        let copy = stage.cluster.backup(a);
-        stage.cluster.boot(a).await;
-        stage.cluster.settle().await;
-        stage.put(a, "ann", Condition::Absent).await.expect("the witness is up");
-        stage.cluster.crash_all(&[a, b]);
-        stage.cluster.restore(a, &copy);
-        stage.cluster.heal();
-        stage.cluster.boot(a).await;
-        stage.cluster.settle().await;
-        stage.put(c, "ben", Condition::Absent).await.is_err()
+        let (mut fixture, [a, b, c]) = StrongFixture::start().await;
+        fixture.cluster.unverified_start = UnverifiedStart::Wait;
+        fixture.cluster.enable_anti_entropy();
+        fixture.cluster.crash(a);
+        fixture.cluster.boot(a).await;
+        fixture.cluster.settle().await;
+        fixture.cluster.isolate(c);
+        fixture.cluster.settle().await;
+        fixture.cluster.stop(a).await;
+        fixture.cluster.crash(a);
+        let copy = fixture.cluster.backup(a);
+        fixture.cluster.boot(a).await;
+        fixture.cluster.settle().await;
+        fixture.put(a, "ann", ChangeCondition::Absent).await.expect("the witness is up");
+        fixture.cluster.crash_all(&[a, b]);
+        fixture.cluster.restore(a, &copy);
+        fixture.cluster.heal();
+        fixture.cluster.boot(a).await;
+        fixture.cluster.settle().await;
+        fixture.put(c, "ben", ChangeCondition::Absent).await.is_err()
     });
 }
 
@@ -191,10 +201,10 @@ fn cleanly_stopped_node_waits_for_its_witness() {
 /// incarnation, its next event would claim the counters of the lost start and erase that write.
 #[test]
 fn older_copy_does_not_keep_its_incarnation() {
-    use crate::cluster::{Cluster, blind, r, sloppy_w, values, w};
-    for (bug, is_alone) in [(Mutation::TrustCopy, true), (Mutation::IgnoreMemory, false)] {
+    use crate::cluster::{TestCluster, blind, r, sloppy_w, values, w};
+    for (bug, is_alone) in [(Mutation::TrustCopy, true), (Mutation::IgnoreLaterStart, false)] {
         check(bug, async || {
-            let (mut cluster, node) = (Cluster::start(3).await, NodeId(1));
+            let (mut cluster, node) = (TestCluster::start(3).await, NodeId(1));
             cluster.put(node, "k", "old", &blind(), &w(3)).await.expect("all are up");
             cluster.stop(node).await;
             cluster.crash(node);
@@ -211,8 +221,8 @@ fn older_copy_does_not_keep_its_incarnation() {
             cluster.boot(node).await;
             cluster.put(node, "k", "new", &blind(), &sloppy_w(1)).await.expect("it serves");
             cluster.heal();
-            cluster.release_exchange();
-            tokio::time::sleep(super::DOUBT).await;
+            cluster.enable_anti_entropy();
+            tokio::time::sleep(super::RECOVERY_TIME).await;
             let found = cluster.get(NodeId(2), "k", &r(3)).await.expect("all are up");
             values(&found) == ["lost", "new", "old"]
         });

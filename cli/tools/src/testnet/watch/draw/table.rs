@@ -1,4 +1,4 @@
-//! The table of nodes: more columns, the wider the screen.
+//! Draws the node table. Wider screens show more columns.
 
 use std::time::Duration;
 
@@ -7,63 +7,82 @@ use ratatui::{
     style::{Modifier, Style},
 };
 
-use super::{Page, node_colour, rate, time, window};
+use super::{Canvas, node_colour, rate, time, window};
 use crate::testnet::{
-    status::Tone,
+    status::StatusColor,
     watch::{
-        pace::Pace,
-        scene::{Node, Scene, Told},
+        rates::RequestRates,
+        scene::{DashboardScene, NodeRow, ReportedStats},
     },
 };
 
-/// A column.
-struct Column {
+/// The definition of a table column.
+struct TableColumn {
     title: &'static str,
     width: u16,
-    /// More on a screen that has all columns.
+    /// Additional width on screens that show all columns.
     wider: u16,
-    /// Numbers stand on the right.
+    /// Whether the column is right-aligned.
     right: bool,
-    /// Shown from this width of the screen on.
+    /// The minimum screen width at which the column is shown.
     from: u16,
-    cell: fn(&Node) -> Cell,
+    cell: fn(&NodeRow) -> DashboardCell,
 }
 
-/// What a cell says, and how that is.
-type Cell = (String, Option<Tone>);
+/// The text and status color of a cell.
+type DashboardCell = (String, Option<StatusColor>);
 
-/// A column of words.
-const fn words(title: &'static str, width: u16, from: u16, cell: fn(&Node) -> Cell) -> Column {
-    Column { title, width, wider: 0, right: false, from, cell }
+/// Defines a left-aligned column.
+const fn text_column(
+    title: &'static str,
+    width: u16,
+    from: u16,
+    cell: fn(&NodeRow) -> DashboardCell,
+) -> TableColumn {
+    TableColumn { title, width, wider: 0, right: false, from, cell }
 }
 
-/// A column of numbers.
-const fn numbers(title: &'static str, width: u16, from: u16, cell: fn(&Node) -> Cell) -> Column {
-    Column { title, width, wider: 0, right: true, from, cell }
+/// Defines a right-aligned column.
+const fn number_column(
+    title: &'static str,
+    width: u16,
+    from: u16,
+    cell: fn(&NodeRow) -> DashboardCell,
+) -> TableColumn {
+    TableColumn { title, width, wider: 0, right: true, from, cell }
 }
 
-/// All columns, in their order. NET takes what is left.
-const COLUMNS: [Column; 13] = [
-    Column { wider: 8, ..words("STATE", 12, 0, |node| (node.state.0.clone(), Some(node.state.1))) },
-    words("ADDRESS", 15, WIDE, |node| (node.address.clone(), None)),
-    words("ZONE", 5, 90, |node| (node.zone.clone(), None)),
-    numbers("RING %", 6, 0, |node| known(node.share, |share| format!("{:.1}", share * 100.0))),
-    numbers("KEYS", 7, 0, |node| told(node, |told| told.keys.to_string())),
-    numbers("HINTS", 6, 0, hints),
-    numbers("LAG", 7, 0, |node| told(node, |told| told.lag.clone())),
-    numbers("REQ/S", 6, 0, |node| known(node.pace.as_ref(), |pace| rate(pace.rate()))),
-    numbers("P99", 7, 0, |node| known(node.pace.as_ref().and_then(Pace::p99), time)),
-    numbers("EPOCH", 5, 110, |node| told(node, |told| told.epoch.to_string())),
-    numbers("UPTIME", 8, 110, uptime),
-    numbers("RSS", 8, 120, |node| {
-        told(node, |told| format!("{} MiB", told.resident_bytes.div_ceil(1 << 20)))
+/// All columns, in order. NET uses the remaining width.
+const COLUMNS: [TableColumn; 13] = [
+    TableColumn {
+        wider: 8,
+        ..text_column("STATE", 12, 0, |node| (node.state.0.clone(), Some(node.state.1)))
+    },
+    text_column("ADDRESS", 15, WIDE, |node| (node.address.clone(), None)),
+    text_column("ZONE", 5, 90, |node| (node.zone.clone(), None)),
+    number_column("RING %", 6, 0, |node| {
+        optional_cell(node.share, |share| format!("{:.1}", share * 100.0))
     }),
-    words(" NET", u16::MAX, 0, net),
+    number_column("KEYS", 7, 0, |node| reported_cell(node, |stats| stats.keys.to_string())),
+    number_column("HINTS", 6, 0, hints),
+    number_column("LAG", 7, 0, |node| reported_cell(node, |stats| stats.lag.clone())),
+    number_column("REQ/S", 6, 0, |node| {
+        optional_cell(node.rates.as_ref(), |rates| rate(rates.rate()))
+    }),
+    number_column("P99", 7, 0, |node| {
+        optional_cell(node.rates.as_ref().and_then(RequestRates::p99), time)
+    }),
+    number_column("EPOCH", 5, 110, |node| reported_cell(node, |stats| stats.epoch.to_string())),
+    number_column("UPTIME", 8, 110, uptime),
+    number_column("RSS", 8, 120, |node| {
+        reported_cell(node, |stats| format!("{} MiB", stats.resident_bytes.div_ceil(1 << 20)))
+    }),
+    text_column(" NET", u16::MAX, 0, net),
 ];
 
-impl Page<'_> {
-    /// The nodes, as many as there are lines for.
-    pub(super) fn nodes(&mut self, area: Rect, scene: &Scene) {
+impl Canvas<'_> {
+    /// Draws as many nodes as fit.
+    pub(super) fn nodes(&mut self, area: Rect, scene: &DashboardScene) {
         let bold = Style::new().add_modifier(Modifier::BOLD);
         self.line(area, None, |column| (column.title.to_owned(), bold));
         let rows = window(scene.nodes.len(), usize::from(area.height - 1), scene.selected);
@@ -71,25 +90,30 @@ impl Page<'_> {
             let node = &scene.nodes[index];
             let is_selected = index == scene.selected;
             let line = Rect { y: area.y + number, height: 1, ..area };
-            let styles =
-                [None, Some(Tone::Good), Some(Tone::Fair), Some(Tone::Bad), Some(Tone::Quiet)];
-            let styles =
-                styles.map(|tone| (tone, tone.map_or(Style::new(), |tone| self.toned(tone))));
+            let styles = [
+                None,
+                Some(StatusColor::Good),
+                Some(StatusColor::Warning),
+                Some(StatusColor::Bad),
+                Some(StatusColor::Inactive),
+            ];
+            let styles = styles
+                .map(|color| (color, color.map_or(Style::new(), |color| self.status_style(color))));
             self.line(line, Some((node, is_selected)), |column| {
-                let (text, tone) = (column.cell)(node);
-                let style = styles.iter().find(|(known, _)| *known == tone);
+                let (text, color) = (column.cell)(node);
+                let style = styles.iter().find(|(known, _)| *known == color);
                 let style = style.map_or(Style::new(), |(_, style)| *style);
                 (text, if is_selected { style.add_modifier(Modifier::BOLD) } else { style })
             });
         }
     }
 
-    /// A line of the table; the headings, if it is about no node.
+    /// Draws the row of a node, or the headings if `node` is `None`.
     fn line(
         &mut self,
         area: Rect,
-        node: Option<(&Node, bool)>,
-        cell: impl Fn(&Column) -> (String, Style),
+        node: Option<(&NodeRow, bool)>,
+        cell: impl Fn(&TableColumn) -> (String, Style),
     ) {
         let bold = Style::new().add_modifier(Modifier::BOLD);
         match node {
@@ -98,7 +122,7 @@ impl Page<'_> {
             }
             Some((node, is_selected)) => {
                 let mark = if is_selected { "▸" } else { " " };
-                let style = self.inked(node_colour(node.id));
+                let style = self.color_style(node_colour(node.id));
                 let name = node.id.to_string();
                 self.texts(area, [(mark, bold), ("▌", style), (name.as_str(), bold)]);
             }
@@ -110,8 +134,8 @@ impl Page<'_> {
             let width = column.width.saturating_add(wider).min(area.width.saturating_sub(at));
             let text: String = match text.chars().count() > usize::from(width) {
                 true => {
-                    let kept = usize::from(width).saturating_sub(1);
-                    text.chars().take(kept).chain(['…']).collect()
+                    let visible_chars = usize::from(width).saturating_sub(1);
+                    text.chars().take(visible_chars).chain(['…']).collect()
                 }
                 false => text,
             };
@@ -125,37 +149,37 @@ impl Page<'_> {
     }
 }
 
-/// From this width on there is room for all.
+/// The screen width at which all columns fit.
 const WIDE: u16 = 130;
 
-/// Columns of the mark and the name.
+/// Width of the selection marker and the node name.
 const NAME: u16 = 7;
 
-fn hints(node: &Node) -> Cell {
-    match node.told.as_ref().filter(|told| told.hints > 0) {
-        Some(told) => (told.hints.to_string(), Some(Tone::Fair)),
-        None => told(node, |_| "0".into()),
+fn hints(node: &NodeRow) -> DashboardCell {
+    match node.stats.as_ref().filter(|stats| stats.hints > 0) {
+        Some(stats) => (stats.hints.to_string(), Some(StatusColor::Warning)),
+        None => reported_cell(node, |_| "0".into()),
     }
 }
 
-fn uptime(node: &Node) -> Cell {
-    told(node, |told| match told.uptime {
+fn uptime(node: &NodeRow) -> DashboardCell {
+    reported_cell(node, |stats| match stats.uptime {
         short if short < Duration::from_secs(3600) => humantime::format_duration(short).to_string(),
         long => format!("{}h {}m", long.as_secs() / 3600, long.as_secs() / 60 % 60),
     })
 }
 
-fn net(node: &Node) -> Cell {
+fn net(node: &NodeRow) -> DashboardCell {
     match &node.net {
-        Some((words, tone)) => (format!(" {words}"), Some(*tone)),
-        None => (" -".into(), Some(Tone::Quiet)),
+        Some((label, color)) => (format!(" {label}"), Some(*color)),
+        None => (" -".into(), Some(StatusColor::Inactive)),
     }
 }
 
-fn told(node: &Node, of: impl Fn(&Told) -> String) -> Cell {
-    known(node.told.as_ref(), of)
+fn reported_cell(node: &NodeRow, format: impl Fn(&ReportedStats) -> String) -> DashboardCell {
+    optional_cell(node.stats.as_ref(), format)
 }
 
-fn known<T>(known: Option<T>, of: impl Fn(T) -> String) -> Cell {
-    known.map_or(("-".into(), Some(Tone::Quiet)), |known| (of(known), None))
+fn optional_cell<T>(known: Option<T>, render: impl Fn(T) -> String) -> DashboardCell {
+    known.map_or(("-".into(), Some(StatusColor::Inactive)), |known| (render(known), None))
 }

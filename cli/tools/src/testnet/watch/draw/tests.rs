@@ -1,21 +1,22 @@
-//! Whole screens, as text. What changes on purpose is written anew with `ATOLL_BLESS=1`; then look at the pictures.
+//! Snapshot tests of the dashboard. Regenerate the expected files with `ATOLL_BLESS=1` and review
+//! them.
 
 use std::{env, fs, path::Path, sync::Arc};
 
 use atoll_client::NodeStatus;
 use atoll_ring::{ClusterId, Member, MemberState, Partitions, View};
-use atoll_testnet::{Look, Node, NodeReport, State};
+use atoll_testnet::{NodeReport, TestnetNode, TestnetNodeState, TestnetSnapshot};
 use atoll_wire::{
-    PeerStatus, Times,
-    times::{TIMES_BUCKETS, bucket},
+    PeerStatus, SparseHistogram,
+    histogram::{HISTOGRAM_BUCKETS, bucket},
 };
 use ratatui::{Terminal, backend::TestBackend};
 
 use super::*;
-use crate::testnet::watch::pace::Past;
+use crate::testnet::watch::rates::SnapshotHistory;
 
-/// A testnet of so many nodes, all well, after so many milliseconds under a steady load.
-fn well(nodes: u32, uptime_ms: u64) -> Look {
+/// Returns a snapshot of a healthy testnet after `uptime_ms` of steady load.
+fn healthy_snapshot(nodes: u32, uptime_ms: u64) -> TestnetSnapshot {
     let member = |node: u32| Member {
         id: NodeId(node),
         incarnation: 0,
@@ -50,53 +51,54 @@ fn well(nodes: u32, uptime_ms: u64) -> Look {
             ..NodeStatus::default()
         };
         NodeReport {
-            node: Node::new(Path::new("/"), member.clone()),
-            state: State::Ready,
+            node: TestnetNode::new(Path::new("/"), member.clone()),
+            state: TestnetNodeState::Ready,
             pid: Some(4000 + member.id.0),
             status: Some(status),
         }
     };
-    Look { reports: members.iter().map(report).collect(), view: Some(Arc::new(view)) }
+    TestnetSnapshot { reports: members.iter().map(report).collect(), view: Some(Arc::new(view)) }
 }
 
-fn times(count: u64, micros: u64) -> Times {
-    let mut counts = [0; TIMES_BUCKETS];
+fn times(count: u64, micros: u64) -> SparseHistogram {
+    let mut counts = [0; HISTOGRAM_BUCKETS];
     counts[bucket(Duration::from_micros(micros))] = count;
-    Times::of(counts)
+    SparseHistogram::from_counts(counts)
 }
 
-/// n2 is dead, n4 is paused, n1 and n3 do not hear each other, n5 hears n1 late; hints wait, owners are behind.
-fn broken(mut look: Look) -> Look {
-    for (node, state) in [(2, State::Dead), (4, State::Paused)] {
-        look.reports[node - 1].state = state;
-        look.reports[node - 1].status = None;
+/// Adds failures: n2 is dead, n4 is paused, n1 and n3 are partitioned, and n5 has a slow link to
+/// n1, pending hints and reads with stale replicas.
+fn with_failures(mut snapshot: TestnetSnapshot) -> TestnetSnapshot {
+    for (node, state) in [(2, TestnetNodeState::Dead), (4, TestnetNodeState::Paused)] {
+        snapshot.reports[node - 1].state = state;
+        snapshot.reports[node - 1].status = None;
     }
     for (node, other) in [(1, 3), (3, 1)] {
-        let peers = &mut look.reports[node - 1].status.as_mut().unwrap().peers;
+        let peers = &mut snapshot.reports[node - 1].status.as_mut().unwrap().peers;
         peers.iter_mut().find(|peer| peer.node == other).unwrap().up = false;
     }
-    let late = look.reports[4].status.as_mut().unwrap();
+    let late = snapshot.reports[4].status.as_mut().unwrap();
     late.peers[0].round_trip_micros = 41_300;
     late.hints = 42;
     late.reads_behind = late.uptime_ms / 100;
     late.unmet = late.uptime_ms / 1000;
-    late.partitions_in_doubt = 3;
-    look
+    late.unverified_partitions = 3;
+    snapshot
 }
 
-fn past(of: impl Fn(u64) -> Look) -> Past {
-    let mut past = Past::default();
+fn build_history(snapshot_at: impl Fn(u64) -> TestnetSnapshot) -> SnapshotHistory {
+    let mut history = SnapshotHistory::default();
     for number in 0..20 {
-        past.add(of(10_000 + number * 500));
+        history.add(snapshot_at(10_000 + number * 500));
     }
-    past
+    history
 }
 
-fn picture(past: &Past, selected: u32, (width, height): (u16, u16)) -> String {
-    let message = Some(("n2 killed".to_owned(), Tone::Good));
-    let scene = Scene::of("dev", past, Some(NodeId(selected)), message);
+fn picture(history: &SnapshotHistory, selected: u32, (width, height): (u16, u16)) -> String {
+    let message = Some(("n2 killed".to_owned(), StatusColor::Good));
+    let scene = DashboardScene::new("dev", history, Some(NodeId(selected)), message);
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-    terminal.draw(|frame| draw(frame.buffer_mut(), &scene, Ink::Letters)).unwrap();
+    terminal.draw(|frame| draw(frame.buffer_mut(), &scene, RenderMode::Monochrome)).unwrap();
     let buffer = terminal.backend().buffer();
     let line = |y| {
         let cells = (0..width).map(|x| buffer.cell((x, y)).unwrap().symbol());
@@ -105,60 +107,65 @@ fn picture(past: &Past, selected: u32, (width, height): (u16, u16)) -> String {
     (0..height).map(line).collect()
 }
 
-/// What is seen at the two sizes most terminals have, all well and much broken.
 #[test]
-fn pictures() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/testnet/watch/draw/pictures");
-    let (well, broken) = (past(|ms| well(5, ms)), past(|ms| broken(well(5, ms))));
-    for (past, name, size) in [
-        (&well, "well-80x24", (80, 24)),
-        (&broken, "broken-80x24", (80, 24)),
-        (&well, "well-140x45", (140, 45)),
-        (&broken, "broken-140x45", (140, 45)),
+fn healthy_and_degraded_screens_match_snapshots() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/testnet/watch/draw/pictures");
+    let (healthy, degraded) = (
+        build_history(|ms| healthy_snapshot(5, ms)),
+        build_history(|ms| with_failures(healthy_snapshot(5, ms))),
+    );
+    for (history, name, size) in [
+        (&healthy, "well-80x24", (80, 24)),
+        (&degraded, "broken-80x24", (80, 24)),
+        (&healthy, "well-140x45", (140, 45)),
+        (&degraded, "broken-140x45", (140, 45)),
     ] {
-        let drawn = picture(past, 2, size);
-        let path = folder.join(name).with_extension("txt");
+        let drawn = picture(history, 2, size);
+        let path = dir.join(name).with_extension("txt");
         if env::var_os("ATOLL_BLESS").is_some_and(|bless| bless == "1") {
             fs::write(&path, &drawn).unwrap();
         }
         let expected = fs::read_to_string(&path).unwrap_or_default();
-        assert_eq!(drawn, expected, "{name}: if this is right, write it anew with ATOLL_BLESS=1");
+        assert_eq!(
+            drawn, expected,
+            "{name}: if the change is intended, regenerate with ATOLL_BLESS=1"
+        );
     }
 }
 
-/// Colours: each part of the ring that is out of reach is dark, and its rim says how bad that is.
 #[test]
-fn the_ring_in_colours() {
-    let colours = |past: &Past| {
-        let scene = Scene::of("dev", past, None, None);
+fn unreachable_owners_are_dark_and_rim_shows_health() {
+    let colours = |history: &SnapshotHistory| {
+        let scene = DashboardScene::new("dev", history, None, None);
         let mut buffer = Buffer::empty(Rect::new(0, 0, 80, 24));
-        draw(&mut buffer, &scene, Ink::Colours);
+        draw(&mut buffer, &scene, RenderMode::Colours);
         let cells = buffer.content().iter().filter(|cell| "▀▄".contains(cell.symbol()));
         cells.flat_map(|cell| [cell.fg, cell.bg]).collect::<Vec<Color>>()
     };
-    let (well, broken) =
-        (colours(&past(|ms| well(5, ms))), colours(&past(|ms| broken(well(5, ms)))));
+    let (healthy, degraded) = (
+        colours(&build_history(|ms| healthy_snapshot(5, ms))),
+        colours(&build_history(|ms| with_failures(healthy_snapshot(5, ms)))),
+    );
     let dark = Color::Indexed(237);
     for node in (1..=5).map(NodeId) {
-        assert!(well.contains(&node_colour(node)), "{node} owns something");
+        assert!(healthy.contains(&node_colour(node)), "{node} owns something");
     }
-    assert!(well.contains(&Color::Green) && !well.contains(&dark));
+    assert!(healthy.contains(&Color::Green) && !healthy.contains(&dark));
     for away in [NodeId(2), NodeId(4)] {
-        assert!(!broken.contains(&node_colour(away)), "{away} is out of reach");
+        assert!(!degraded.contains(&node_colour(away)), "{away} is out of reach");
     }
-    for seen in [dark, Color::Yellow, Color::Red, node_colour(NodeId(1))] {
-        assert!(broken.contains(&seen), "{seen:?}");
+    for expected in [dark, Color::Yellow, Color::Red, node_colour(NodeId(1))] {
+        assert!(degraded.contains(&expected), "{expected:?}");
     }
 }
 
-/// Any number of nodes on a screen of any size: nothing panics, the selected node is shown, and so are the keys.
 #[test]
-fn any_size() {
+fn selected_node_and_help_are_visible_at_any_size() {
     for nodes in [1, 2, 12, 64] {
-        let past = past(|ms| well(nodes, ms));
+        let history = build_history(|ms| healthy_snapshot(nodes, ms));
         for width in (1..200).step_by(13) {
             for height in (1..70).step_by(7) {
-                let drawn = picture(&past, nodes, (width, height));
+                let drawn = picture(&history, nodes, (width, height));
                 if width >= WIDTH_MIN && height >= HEIGHT_MIN {
                     assert!(drawn.contains(&format!("▸▌n{nodes}")), "{nodes} {width}x{height}");
                     assert!(drawn.contains("q quit"), "{nodes} {width}x{height}");
@@ -166,24 +173,22 @@ fn any_size() {
             }
         }
     }
-    let nothing = picture(&Past::default(), 1, (80, 24));
-    assert!(nothing.contains("looking") && nothing.contains("no node has told of the ring yet"));
+    let nothing = picture(&SnapshotHistory::default(), 1, (80, 24));
+    assert!(nothing.contains("loading") && nothing.contains("waiting for a ring view from a node"));
 }
 
-/// The window moves with the selection and never leaves the list.
 #[test]
-fn windows() {
+fn window_follows_selection_and_stays_in_range() {
     let windows = [0, 3, 9].map(|selected| window(10, 4, selected));
     assert_eq!(windows, [0..4, 1..5, 6..10]);
     assert_eq!([window(3, 4, 2), window(0, 4, 0), window(4, 0, 3)], [0..3, 0..0, 3..3]);
 }
 
-/// Three characters for any round trip, and rates as long as they need to be.
 #[test]
-fn short_words() {
+fn times_and_rates_are_formatted_compactly() {
     let micros = [0, 40, 412, 9_949, 9_950, 41_300, 999_499, 999_500, 4_000_000_000];
-    let words = micros.map(short_ms);
-    assert_eq!(words, ["ok", "0.0", "0.4", "9.9", "10", "41", "999", "1s", "99s"]);
+    let labels = micros.map(short_ms);
+    assert_eq!(labels, ["ok", "0.0", "0.4", "9.9", "10", "41", "999", "1s", "99s"]);
     assert_eq!([0.0, 0.04, 3.51, 9.96, 1234.5].map(rate), ["0", "0.0", "3.5", "10", "1234"]);
     let times = [90, 4_200, 41_000, 1_250_000].map(|micros| time(Duration::from_micros(micros)));
     assert_eq!(times, ["0.1 ms", "4.2 ms", "41 ms", "1.2 s"]);

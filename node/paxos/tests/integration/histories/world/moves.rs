@@ -1,42 +1,43 @@
-//! The ring changes under the key: owners give their seats to others, lose their memory, and copy what they lack.
+//! Ring changes in the model: owners are replaced, lose their disks, and copy missing data.
 
-use atoll_paxos::{Acceptor, Majority, Record, Recovery};
-use atoll_ring::{Epoch, Owners};
+use atoll_paxos::{Acceptor, AcceptorRecovery, Majority, RegisterRecord};
+use atoll_ring::{Epoch, PartitionOwners};
 use rand::Rng as _;
 
-use super::{Body, Bug, Node, World};
-use crate::histories::ring::{NODES, View};
+use super::{MessageBody, RegisterBug, RegisterModel, RegisterNode};
+use crate::histories::ring::{ModelView, NODES};
 
-impl World {
-    pub(super) fn view(&self, era: Epoch) -> &View {
-        &self.views[era.0 as usize - 1]
+impl RegisterModel {
+    pub(super) fn view(&self, partition_epoch: Epoch) -> &ModelView {
+        &self.views[partition_epoch.0 as usize - 1]
     }
 
-    pub(super) fn majority(&self, era: Epoch) -> Majority {
-        let view = self.view(era);
-        match self.is(Bug::OldMajority) {
-            true => Majority::among(Owners::One(view.old())),
-            false => Majority::among(view.owners()),
+    pub(super) fn majority(&self, partition_epoch: Epoch) -> Majority {
+        let view = self.view(partition_epoch);
+        match self.has_bug(RegisterBug::OldMajority) {
+            true => Majority::new(PartitionOwners::One(view.old())),
+            false => Majority::new(view.owners()),
         }
     }
 
-    /// A node hears of a newer era.
-    pub(super) fn adopt(&mut self, node: usize, era: Epoch) {
-        while self.nodes[node].era < era {
-            let next = Epoch(self.nodes[node].era.0 + 1);
+    /// Advances a node to a newer partition epoch.
+    pub(super) fn adopt(&mut self, node: usize, partition_epoch: Epoch) {
+        while self.nodes[node].partition_epoch < partition_epoch {
+            let next = Epoch(self.nodes[node].partition_epoch.0 + 1);
             let view = self.view(next).clone();
             let own = &mut self.nodes[node];
-            own.era = next;
-            // what it has of a time in which it was an owner once is of no use to anybody
+            own.partition_epoch = next;
+            // A joining node discards any data from an earlier period of ownership.
             if let Some(step) = view.step().filter(|step| step.joiner == node)
-                && own.joined.is_none_or(|(began, _)| began != step.began)
+                && own.joined.is_none_or(|(started, _)| started != step.started)
             {
                 (own.memory, own.disk) = (Acceptor::default(), Acceptor::default());
-                own.joined = Some((step.began, false));
+                own.joined = Some((step.started, false));
             }
             if own.recovery.is_some() {
                 let owners = view.owners();
-                own.recovery = view.contains(node).then(|| Recovery::of(NODES[node], owners));
+                own.recovery =
+                    view.contains(node).then(|| AcceptorRecovery::new(NODES[node], owners));
             }
         }
     }
@@ -44,7 +45,7 @@ impl World {
     pub(super) fn change_ring(&mut self) {
         let last = self.views.last().expect("one at least").clone();
         let next = match last.step() {
-            Some(step) if self.nodes[step.joiner].joined == Some((step.began, true)) => {
+            Some(step) if self.nodes[step.joiner].joined == Some((step.started, true)) => {
                 last.finish()
             }
             Some(_) if self.rng.random_bool(0.1) => last.cancel(),
@@ -60,68 +61,76 @@ impl World {
         self.views.push(next);
     }
 
-    /// An owner loses its disk, and comes back as somebody new: that is an era of its own. Never two at a time: what a majority has lost
-    /// nobody can know.
-    pub(super) fn lose_memory(&mut self) {
+    /// Wipes an owner's disk and restarts it as a new incarnation in a new epoch. Only one owner
+    /// recovers at a time, because data lost by a majority is unrecoverable.
+    pub(super) fn lose_disk(&mut self) {
         let node = self.any_node();
         let last = self.views.last().expect("one at least").clone();
         if self.nodes.iter().any(|node| node.recovery.is_some()) || !last.contains(node) {
             return;
         }
         if let Some(task) = self.nodes[node].task.take() {
-            self.give_up(task.ask);
+            self.give_up(task.op_index);
         }
-        let recovery =
-            (!self.is(Bug::EmptyVotes)).then(|| Recovery::of(NODES[node], last.owners()));
-        let joined = last.step().filter(|step| step.joiner == node).map(|step| (step.began, false));
+        let recovery = (!self.has_bug(RegisterBug::EmptyVotes))
+            .then(|| AcceptorRecovery::new(NODES[node], last.owners()));
+        let joined =
+            last.step().filter(|step| step.joiner == node).map(|step| (step.started, false));
         self.views.push(last);
-        let era = Epoch(self.views.len() as u64);
-        self.nodes[node] = Node { recovery, joined, ..Node::new(era) };
+        let partition_epoch = Epoch(self.views.len() as u64);
+        self.nodes[node] = RegisterNode { recovery, joined, ..RegisterNode::new(partition_epoch) };
     }
 
-    /// Who joins asks the owner whose seat it takes, and who has lost its memory everybody.
-    pub(super) fn copy_what_is_missing(&mut self) {
+    /// Requests copies: a joining owner from the owner it replaces, a recovering owner from all
+    /// others.
+    pub(super) fn request_copies(&mut self) {
         for node in 0..NODES.len() {
-            let view = self.view(self.nodes[node].era).clone();
+            let view = self.view(self.nodes[node].partition_epoch).clone();
             if let Some(step) = view.step()
-                && self.nodes[node].joined == Some((step.began, false))
+                && self.nodes[node].joined == Some((step.started, false))
             {
-                self.send(node, step.leaver, 0, Body::Copy);
+                self.send(node, step.leaver, 0, MessageBody::Copy);
             }
             if self.nodes[node].recovery.is_some() {
                 for from in (0..NODES.len()).filter(|from| *from != node && view.contains(*from)) {
-                    self.send(node, from, 0, Body::Copy);
+                    self.send(node, from, 0, MessageBody::Copy);
                 }
             }
         }
-        // somebody must tell those who hear of nothing else
+        // Gossip the latest epoch, so that idle nodes also learn of it.
         let (node, last) = (self.any_node(), Epoch(self.views.len() as u64));
         self.adopt(node, last);
     }
 
-    pub(super) fn copied(&mut self, node: usize, from: usize, era: Epoch, record: &Record) {
-        let view = self.view(era).clone();
-        let obeys = self.is(Bug::CopyObeysPromise);
+    pub(super) fn copied(
+        &mut self,
+        node: usize,
+        from: usize,
+        partition_epoch: Epoch,
+        record: &RegisterRecord,
+    ) {
+        let view = self.view(partition_epoch).clone();
+        let obeys = self.has_bug(RegisterBug::CopyObeysPromise);
         let own = &mut self.nodes[node];
         let joins = view
             .step()
-            .filter(|step| step.leaver == from && own.joined == Some((step.began, false)));
-        // a late page counts for nothing
-        if own.era != era || (joins.is_none() && own.recovery.is_none()) {
+            .filter(|step| step.leaver == from && own.joined == Some((step.started, false)));
+        // Ignore a late response.
+        if own.partition_epoch != partition_epoch || (joins.is_none() && own.recovery.is_none()) {
             return;
         }
         match obeys {
             true => drop(own.memory.accept(record)),
             false => own.memory.copy(record),
         }
-        own.heard = own.heard.max(record.stamp.step);
+        own.max_step = own.max_step.max(record.stamp.step);
         own.disk = own.memory.clone();
         if let Some(step) = joins {
-            own.joined = Some((step.began, true));
+            own.joined = Some((step.started, true));
         }
         if let Some(recovery) = &mut own.recovery {
             recovery.copied(NODES[from]);
-            own.recovery.take_if(|recovery| recovery.is_over());
+            own.recovery.take_if(|recovery| recovery.is_complete());
         }
     }
 }

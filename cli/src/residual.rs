@@ -1,0 +1,165 @@
+//! Residual records of deleted data: `atoll debug residuals KEY`, and the related lines in
+//! `bucket list NAME` and `repair status`.
+
+use std::time::Duration;
+
+use atoll_client::{Client, ErrorCode, NodeId, Options, RequestError, ResidualReport, RowKind};
+use atoll_output::status::gc_warning;
+use bytes::Bytes;
+use clap::Args;
+use futures_util::future::join_all;
+use serde::Serialize;
+
+use crate::{
+    exit::{CliError, CliResult, Exit},
+    name::ByteName,
+    output::{self, OutputFormat, cells, object},
+    receipt::{self, RequestClass},
+};
+
+/// The timeout of a request to a node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The arguments of `atoll debug residuals`.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  atoll debug residuals cart:7
+  atoll del ann --bucket users && until atoll debug residuals ann --bucket users; do sleep 5; done
+
+Queries every member for records, hints and corrupt copies of the key. Exits with 0 if there are
+none, 8 if there are some, and 5 if a node is unreachable. Backups and obsolete data in files that
+have not been compacted yet are not checked. Requires an operator certificate, which testnet
+profiles include.")]
+pub struct ResidualsArgs {
+    /// Key to look for
+    key: ByteName,
+
+    /// Bucket name [default: default]
+    #[arg(long, value_name = "NAME")]
+    bucket: Option<String>,
+}
+
+#[derive(Serialize)]
+struct ResidualRow {
+    node: String,
+    record: String,
+    bytes: u64,
+}
+
+/// Shows every row of a key on every member.
+pub async fn show_key(client: &Client, args: ResidualsArgs, format: OutputFormat) -> CliResult<()> {
+    let ResidualsArgs { key, bucket } = args;
+    if key.bytes().is_empty() {
+        return Err(CliError::refused("the key must not be empty"));
+    }
+    if let Some(name) = &bucket {
+        client
+            .bucket_named(name)
+            .await
+            .map_err(|error| receipt::failure(RequestClass::Read, &error))?;
+    }
+    let (mut rows, mut unreachable) = (Vec::new(), Vec::new());
+    for (node, response) in query_all_nodes(client, bucket, key.bytes()).await {
+        let row =
+            |(kind, bytes)| ResidualRow { node: node.to_string(), record: row_label(kind), bytes };
+        match response {
+            Ok(residuals) => rows.extend(residuals.rows.into_iter().map(row)),
+            Err(RequestError::Failed(failure)) if failure.code == ErrorCode::NotPermitted => {
+                return Err(CliError::refused("this command requires an operator certificate")
+                    .hint("atoll cluster client-cert DIR --name NAME --role operator"));
+            }
+            Err(_) => unreachable.push(node.to_string()),
+        }
+    }
+    let (conclusion, exit) = match (unreachable.is_empty(), rows.is_empty()) {
+        (true, true) => (format!("no node stores any record of `{key}`"), None),
+        (true, false) => (format!("records of `{key}` still exist"), Some(Exit::Conflict)),
+        (false, _) => {
+            let unreachable = unreachable.join(" and ");
+            (
+                format!("{unreachable} did not respond and may store records of `{key}`"),
+                Some(Exit::Degraded),
+            )
+        }
+    };
+    let document = object! { schema: "atoll.residuals/v1", gone: exit.is_none(), rows: &rows, unreachable: &unreachable };
+    if rows.is_empty() && format == OutputFormat::Table {
+        println!("{conclusion}");
+    } else {
+        let lines = rows.iter().map(|row| cells![row.node, row.record, row.bytes]);
+        output::table(format, &document, &["NODE", "RECORD", "BYTES"], lines, &conclusion);
+    }
+    exit.map_or(Ok(()), |exit| Err(CliError::silent(exit)))
+}
+
+fn row_label(kind: RowKind) -> String {
+    match kind {
+        RowKind::Value => "value".into(),
+        RowKind::Expired => "expired value".into(),
+        RowKind::Tombstone => "tombstone".into(),
+        RowKind::PermanentTombstone => "permanent tombstone".into(),
+        RowKind::Hint(owner) => format!("hint for {}", NodeId(owner)),
+        RowKind::Damaged => "corrupt copy".into(),
+    }
+}
+
+/// The deleted data of a bucket, summed over all replicas on the responding nodes.
+#[derive(Default, Serialize)]
+pub struct DeletedDataStats {
+    nodes: usize,
+    tombstones: u64,
+    permanent_tombstones: u64,
+    expired: u64,
+    more_expired: bool,
+}
+
+impl DeletedDataStats {
+    /// Queries all nodes. Returns `None` if none responds, e.g. because the caller is not an
+    /// operator.
+    pub async fn for_bucket(client: &Client, bucket: &str) -> Option<DeletedDataStats> {
+        let responses = query_all_nodes(client, Some(bucket.to_owned()), Bytes::new()).await;
+        let mut sum = DeletedDataStats::default();
+        for residuals in responses.into_iter().filter_map(|(_, response)| response.ok()) {
+            sum.nodes += 1;
+            sum.tombstones += residuals.tombstones;
+            sum.permanent_tombstones += residuals.permanent_tombstones;
+            sum.expired += residuals.expired;
+            sum.more_expired |= residuals.more_expired;
+        }
+        (sum.nodes > 0).then_some(sum)
+    }
+
+    /// Formats the counts as one line.
+    pub fn summary(&self) -> String {
+        let DeletedDataStats { nodes, tombstones, permanent_tombstones, expired, more_expired } =
+            self;
+        let at_least = if *more_expired { "at least " } else { "" };
+        let waiting = format!(
+            "{tombstones} tombstones and {at_least}{expired} expired values await garbage \
+                 collection on {nodes} nodes"
+        );
+        match permanent_tombstones {
+            0 => waiting,
+            count => format!("{waiting}; {count} tombstones remain until the bucket is dropped"),
+        }
+    }
+}
+
+/// Returns the warning of the node whose garbage collection has been blocked longest, if any.
+pub async fn gc_delay_warning(client: &Client, nodes: &[NodeId]) -> Option<String> {
+    let statuses = join_all(nodes.iter().map(|node| client.status(*node, NODE_TIMEOUT))).await;
+    let waiting = statuses.into_iter().flatten().filter(|it| !it.gc_blocked_reason.is_empty());
+    gc_warning(&waiting.max_by_key(|it| it.gc_lag_ms)?)
+}
+
+async fn query_all_nodes(
+    client: &Client,
+    bucket: Option<String>,
+    key: Bytes,
+) -> Vec<(NodeId, CliResult<ResidualReport, RequestError>)> {
+    let options = Options { bucket, timeout: Some(NODE_TIMEOUT), ..Options::default() };
+    let nodes: Vec<NodeId> = client.view().members().iter().map(|member| member.id).collect();
+    let requests = nodes.iter().map(|node| client.residual_records(*node, key.clone(), &options));
+    nodes.iter().copied().zip(join_all(requests).await).collect()
+}

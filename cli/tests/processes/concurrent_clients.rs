@@ -1,0 +1,24 @@
+//! Many clients that start at the same time, as with cron or `xargs -P`.
+
+use std::process::{Child, Stdio};
+
+use crate::testnet::ProcessTestnet;
+
+/// A node keeps at most 64 unfinished handshakes per address and drops the oldest. A dropped client
+/// must retry instead of reporting that the cluster is down. The request timeout is generous, so
+/// only connecting is tested.
+#[test]
+fn eighty_concurrent_clients_all_connect() {
+    let testnet = ProcessTestnet::up(5, 21_240);
+    let put = |number: u32| -> Child {
+        let key = format!("k{number}");
+        let mut command = testnet.command(&["put", &key, "v", "--timeout", "30s"]);
+        command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the program runs")
+    };
+    let children: Vec<Child> = (0..80).map(put).collect();
+    for child in children {
+        let exit_status = child.wait_with_output().expect("it ends");
+        assert!(exit_status.status.success(), "{}", String::from_utf8_lossy(&exit_status.stderr));
+    }
+    assert_eq!(testnet.ok(&["keys", "--prefix", "k", "--all"]).lines().count(), 80);
+}

@@ -1,0 +1,140 @@
+//! Checks the history of a load on real processes, some of which are killed.
+
+use std::{fs, path::Path, thread};
+
+use atoll_check::{HistoryEvent, RegisterReply, read_history, write_event};
+use serde_json::Value;
+
+use crate::testnet::ProcessTestnet;
+
+/// Two of five nodes are killed and restarted under load. No write may be lost or resurrected,
+/// strict reads must be fresh, and the replicas must converge. The saved history gives the same
+/// result offline. Removing a value from its final state must be reported as a lost write.
+#[test]
+fn history_under_kills_passes_and_a_tampered_one_fails() {
+    let testnet = ProcessTestnet::up(5, 23_500);
+    let dir = tempfile::tempdir().expect("a directory");
+    let at = |name: &str| dir.path().join(name).to_str().expect("plain path").to_owned();
+    let (history, complete, tampered) = (at("run.jsonl"), at("whole.jsonl"), at("lied.jsonl"));
+    let workload = ["bench", "run", "--for", "3s", "--warmup", "100ms", "--keys", "200"];
+    let options = ["-c", "16", "--timeout", "500ms", "--strict", "--history", &history];
+    let load = [&workload[..], &options].concat();
+    thread::scope(|scope| {
+        let load = scope.spawn(|| testnet.ok(&load));
+        for node in ["n2", "n4"] {
+            testnet.ok(&["testnet", "kill", node]);
+            testnet.ok(&["testnet", "start", node]);
+        }
+        load.join().expect("it was measured");
+    });
+
+    let verdict = run_checker(&testnet, &[&history, "--save", &complete], 0);
+    assert_eq!(verdict["clean"], true, "{verdict}");
+    let statistic = |name: &str| verdict["stats"][name].as_u64().expect("a number");
+    assert!(statistic("acknowledged") > 200 && statistic("guaranteed_reads") > 0, "{verdict}");
+    assert_eq!((statistic("keys"), statistic("records_compared")), (200, 600), "{verdict}");
+
+    let again = testnet.run(&["testnet", "check", &complete, "--save", &tampered]);
+    assert!(
+        again.code == 2 && again.stderr.contains("already includes the final state"),
+        "{again:?}"
+    );
+    assert_eq!(run_checker(&testnet, &[&complete], 0)["violations"], Value::Array(vec![]));
+    assert_eq!(
+        run_checker(&testnet, &[&complete, "--offline"], 0)["violations"],
+        Value::Array(vec![])
+    );
+
+    let dropped = drop_last_write(&complete, &tampered);
+    let verdict = run_checker(&testnet, &[&tampered, "--offline"], 11);
+    assert_eq!(verdict["violation_counts"]["no_lost_writes"], 1, "{verdict}");
+    let lost = verdict["violations"].as_array().expect("violations").iter();
+    let lost: Vec<_> = lost.filter(|violation| violation["property"] == "no_lost_writes").collect();
+    assert_eq!(lost[0]["operations"][0], dropped, "{verdict}");
+    let output = testnet.run(&["testnet", "check", &tampered, "--offline"]);
+    assert!(
+        output.stdout.contains(&format!("operation {dropped}: no replica has the value")),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn checker_reports_invalid_histories_and_unreachable_nodes() {
+    let testnet = ProcessTestnet::up(2, 23_600);
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("run.jsonl");
+    let name = file.to_str().expect("plain path");
+    let refused = |fragments: &[&str]| {
+        let ran = testnet.run(&["testnet", "check", name]);
+        assert!(ran.code == 2 && ran.stdout.is_empty(), "{ran:?}");
+        assert!(fragments.iter().all(|fragment| ran.stderr.contains(fragment)), "{ran:?}");
+    };
+    refused(&["cannot read", "bench run --history"]);
+    let begin = r#"{"begin":{"op":1,"at_us":0,"session":1,"key":"a","operation":"put","levels":{"n":1,"need":1,"owners":1,"durable":1}}}"#;
+    fs::write(&file, format!("{begin}\n{{\"end\":{{\"op\":1,")).expect("writable");
+    refused(&["line 2", "interrupted"]);
+    fs::write(&file, format!("{begin}\n{begin}\n")).expect("writable");
+    refused(&["line 2", "IDs must increase"]);
+
+    fs::write(&file, begin).expect("writable");
+    let unfinished = testnet.ok(&["testnet", "check", name, "--offline"]);
+    assert!(unfinished.contains("were not checked"), "{unfinished}");
+    testnet.ok(&["testnet", "check", name]);
+    let ran = testnet.run(&["bench", "run", "--for", "100ms", "--history", name]);
+    assert!(ran.code == 2 && ran.stderr.contains("evidence"), "{ran:?}");
+
+    let other = testnet.dir().join("profile.toml");
+    testnet.ok(&["testnet", "check", name, "--cluster", other.to_str().expect("plain path")]);
+    testnet.ok(&["testnet", "kill", "n2"]);
+    let ran = testnet.run(&["testnet", "check", name, "--wait", "1s"]);
+    assert!(ran.code == 5 && ran.stderr.contains("atoll testnet start n2"), "{ran:?}");
+}
+
+fn run_checker(testnet: &ProcessTestnet, arguments: &[&str], code: i32) -> Value {
+    let ran = testnet.run(&[&["testnet", "check", "-o", "json"], arguments].concat());
+    assert_eq!(ran.code, code, "{ran:?}");
+    serde_json::from_str(&ran.stdout).expect("a document")
+}
+
+/// Removes an acknowledged value that no writer had read from the final state of a history. Returns
+/// its operation number.
+fn drop_last_write(from: &str, to: &str) -> u64 {
+    let lines = fs::read(Path::new(from)).expect("saved");
+    let mut events: Vec<HistoryEvent> =
+        read_history(&lines[..]).collect::<Result<_, _>>().expect("a history");
+    let used: Vec<u64> = events
+        .iter()
+        .filter_map(|event| match event {
+            HistoryEvent::Begin { context_from: seen, .. } => *seen,
+            _ => None,
+        })
+        .collect();
+    let was_read = |value: u64| {
+        events.iter().any(|event| match event {
+            HistoryEvent::End { op, reply: RegisterReply::Found { values, .. }, .. } => {
+                used.contains(op) && values.iter().any(|(read_value, _)| *read_value == value)
+            }
+            _ => false,
+        })
+    };
+    let last = events.iter().rev().find_map(|event| match event {
+        HistoryEvent::End { op, reply: RegisterReply::Stored { .. }, .. }
+            if !used.contains(op) && !was_read(*op) =>
+        {
+            Some(*op)
+        }
+        _ => None,
+    });
+    let last = last.expect("some write is not superseded");
+    for event in &mut events {
+        if let HistoryEvent::Replica(held) = event {
+            held.values.retain(|(value, _)| *value != last);
+        }
+    }
+    let mut file = Vec::new();
+    for event in &events {
+        write_event(&mut file, event).expect("memory");
+    }
+    fs::write(to, file).expect("writable");
+    last
+}

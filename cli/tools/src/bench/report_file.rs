@@ -1,0 +1,89 @@
+//! Output files for benchmark reports. They are opened before the run so that an invalid path fails
+//! immediately.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{ErrorKind, Write as _},
+    path::{Path, PathBuf},
+};
+
+use crate::exit::{CliError, Exit};
+
+/// An open output file. If it is dropped unwritten, a new file is removed and an existing file is
+/// left unchanged.
+#[derive(Debug)]
+pub struct ReportFile {
+    path: PathBuf,
+    file: File,
+    is_new: bool,
+    is_written: bool,
+}
+
+impl ReportFile {
+    /// Creates a file for results that cannot be regenerated. Fails if the file exists.
+    pub fn create_new(path: &Path) -> Result<ReportFile, CliError> {
+        Self::open(path, OpenOptions::new().write(true).create_new(true), true)
+    }
+
+    /// Opens a file for output that can be regenerated from a saved report. An existing file is
+    /// overwritten by [`Self::write`].
+    pub fn create_or_overwrite(path: &Path) -> Result<ReportFile, CliError> {
+        let is_new = !path.exists();
+        Self::open(path, OpenOptions::new().write(true).create(true).truncate(false), is_new)
+    }
+
+    fn open(path: &Path, options: &OpenOptions, is_new: bool) -> Result<ReportFile, CliError> {
+        let file = options.open(path).map_err(|error| {
+            let failed =
+                CliError::new(Exit::Refused, format!("cannot create {}: {error}", path.display()));
+            match error.kind() {
+                ErrorKind::AlreadyExists => {
+                    failed.hint("choose another file name; saved reports are never overwritten")
+                }
+                _ => failed,
+            }
+        })?;
+        Ok(ReportFile { path: path.into(), file, is_new, is_written: false })
+    }
+
+    /// Replaces the file's contents and prints its path to stderr.
+    pub fn write(mut self, text: &str) -> Result<(), CliError> {
+        self.is_written = true;
+        let written = self.file.set_len(0).and_then(|()| self.file.write_all(text.as_bytes()));
+        let path = self.path.display();
+        written
+            .map_err(|error| CliError::new(Exit::Other, format!("cannot write {path}: {error}")))?;
+        eprintln!("written: {path}");
+        Ok(())
+    }
+}
+
+impl Drop for ReportFile {
+    fn drop(&mut self) {
+        if self.is_new && !self.is_written {
+            let _ = fs::remove_file(&self.path); // best effort; an empty file is harmless
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unwritten_file_keeps_old_contents_or_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let [old, new] = ["old", "new"].map(|name| dir.path().join(name));
+        fs::write(&old, "a long measurement").unwrap();
+        assert_eq!(ReportFile::create_new(&old).unwrap_err().exit, Exit::Refused);
+        assert_eq!(ReportFile::create_or_overwrite(dir.path()).unwrap_err().exit, Exit::Refused);
+        drop(ReportFile::create_or_overwrite(&old).unwrap());
+        drop(ReportFile::create_or_overwrite(&new).unwrap());
+        drop(ReportFile::create_new(&new).unwrap());
+        assert!(!new.exists());
+        assert_eq!(fs::read_to_string(&old).unwrap(), "a long measurement");
+        ReportFile::create_or_overwrite(&old).unwrap().write("short").unwrap();
+        ReportFile::create_new(&new).unwrap().write("report").unwrap();
+        assert_eq!([old, new].map(|path| fs::read_to_string(path).unwrap()), ["short", "report"]);
+    }
+}

@@ -1,0 +1,208 @@
+//! `atoll testnet check`: reads a recorded history, waits for the replicas to converge, collects
+//! their final state and runs the `atoll-check` checker. [`verdict`] prints the result.
+//! `testnet torture` uses both modules.
+
+use std::{
+    fs::{File, OpenOptions},
+    io::{self, BufReader, BufWriter, ErrorKind, Write as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use atoll_check::{
+    CheckResult, Checker, HistoryEvent, HistoryLineError, ViolationContext, read_history,
+    write_event,
+};
+use atoll_client::Client;
+use atoll_testnet::{ConvergenceError, ConvergenceWaiter, FinalState};
+use clap::Args;
+
+use crate::{
+    exit::{CliError, CliResult, Exit},
+    output::OutputFormat,
+    request::connect,
+};
+
+pub mod verdict;
+
+use verdict::CheckReport;
+
+/// Arguments of `testnet check`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  atoll bench run --for 60s --history run.jsonl    record a history; kill nodes during the run
+  atoll testnet start n2                           all nodes must be up for the check
+  atoll testnet check run.jsonl                    check the history against the cluster
+  atoll testnet check run.jsonl --save full.jsonl  also save the final state of the replicas
+  atoll testnet check full.jsonl                   repeat the check without a cluster
+  atoll testnet check run.jsonl --cluster prod/users/operator/profile.toml
+
+Checked properties: no acknowledged write is lost, no overwritten or deleted value reappears, reads
+return only written values, every dot belongs to a known write and is unique, `not applied` errors
+are accurate, overlapping quorums see each other's writes, receipts are accurate, and all owners
+converge. On a violation, the operations around the first one are printed.
+
+A history that includes the final state, such as one from `atoll testnet torture`, is checked
+offline. Otherwise the command needs an operator certificate, which a testnet's profile includes.
+
+Exit codes: 0 no violations, 2 invalid arguments or history, 4 cannot connect, 5 a node did not
+respond, 11 a property was violated.")]
+pub struct CheckArgs {
+    /// A history file from `atoll bench run --history`
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+
+    /// Do not connect to a cluster; skips checks that need the final state if the history lacks it
+    #[arg(long, conflicts_with_all = ["wait", "save"])]
+    offline: bool,
+
+    /// Maximum time to wait for the replicas to converge
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = humantime::parse_duration)]
+    wait: Duration,
+
+    /// Write the history and the final state to a new file
+    #[arg(long, value_name = "OUT")]
+    save: Option<PathBuf>,
+}
+
+/// Runs the command.
+pub async fn run(args: CheckArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+    let mut checker = load_history(&args.file)?;
+    let settled = match (args.offline, checker.has_final_state()) {
+        (true, _) => None,
+        (false, true) if args.save.is_some() => {
+            let message = format!("{} already includes the final state", args.file.display());
+            return Err(CliError::refused(message).hint("run the command without --save"));
+        }
+        (false, true) => None,
+        (false, false) => {
+            let client = connect(cluster).await?;
+            let settled = settle(&checker, &client, args.wait).await;
+            client.close().await;
+            let settled = settled?;
+            observe_final_state(&mut checker, &settled.events);
+            if let Some(out) = &args.save {
+                save(&args.file, &settled.events, out)?;
+            }
+            Some(settled)
+        }
+    };
+    let verdict = checker.verdict();
+    let final_events = settled.as_ref().map_or(&[][..], |settled| &settled.events);
+    let window = window(&verdict, &args.file, final_events)?;
+    CheckReport {
+        history: &args.file,
+        settled: settled.as_ref(),
+        verdict: &verdict,
+        window: window.as_ref(),
+    }
+    .print(format);
+    if verdict.is_clean() { Ok(()) } else { Err(CliError::silent(Exit::Violated)) }
+}
+
+/// Returns a checker that has processed the history in `file`.
+pub fn load_history(file: &Path) -> CliResult<Checker> {
+    let mut checker = Checker::new();
+    let lines = File::open(file).map_err(|error| read_error(file, &error))?;
+    checker
+        .observe_file(BufReader::new(lines))
+        .map_err(|error| invalid_history_error(file, &error))?;
+    Ok(checker)
+}
+
+/// Passes the final state of the replicas to a checker whose history does not include it yet.
+pub fn observe_final_state(checker: &mut Checker, final_events: &[HistoryEvent]) {
+    for event in final_events {
+        checker.observe(event).expect("the history has no final state yet");
+    }
+}
+
+/// Returns the operations around the first violation. `final_events` are events that are not in the
+/// file.
+pub fn window(
+    verdict: &CheckResult,
+    file: &Path,
+    final_events: &[HistoryEvent],
+) -> CliResult<Option<ViolationContext>> {
+    let Some(first) = verdict.first() else { return Ok(None) };
+    let lines = File::open(file).map_err(|error| read_error(file, &error))?;
+    // The file was parsed successfully before, so every line is valid.
+    let events = read_history(BufReader::new(lines)).map_while(CliResult::ok);
+    Ok(Some(ViolationContext::around(first, events.chain(final_events.iter().cloned()))))
+}
+
+/// Waits for the replicas to converge, then reads their final state.
+pub async fn settle(checker: &Checker, client: &Client, limit: Duration) -> CliResult<FinalState> {
+    let convergence = ConvergenceWaiter::new(client, checker).await.map_err(|error| {
+        let message = format!("cannot look up the buckets of the history: {error}");
+        CliError::new(Exit::Degraded, message).hint("atoll bucket list")
+    })?;
+    let mut last = String::new();
+    let wait = |reason: &str| {
+        if last != reason {
+            eprintln!("waiting: {reason}");
+            reason.clone_into(&mut last);
+        }
+    };
+    let settled = convergence.until(limit, wait).await;
+    settled.map_err(|error| {
+        let failed = CliError::new(Exit::Degraded, error.to_string());
+        match error {
+            _ if error.is_refusal() => {
+                CliError::refused("reading the state of replicas requires an operator certificate")
+                    .hint("atoll cluster client-cert DIR --name NAME --role operator")
+            }
+            ConvergenceError::Unreachable { node, .. } => failed
+                .hint(format!("atoll testnet start {node}; all nodes must be up for the check")),
+            ConvergenceError::DumpFailed { .. } => failed.hint("atoll status"),
+        }
+    })
+}
+
+/// Appends the final state to a history file.
+pub fn append(history: &Path, final_events: &[HistoryEvent]) -> io::Result<()> {
+    let mut file = BufWriter::new(OpenOptions::new().append(true).open(history)?);
+    final_events.iter().try_for_each(|event| write_event(&mut file, event))?;
+    file.flush()
+}
+
+fn save(history: &Path, final_events: &[HistoryEvent], out: &Path) -> CliResult<()> {
+    let copied = || -> io::Result<()> {
+        let mut out = BufWriter::new(File::create_new(out)?);
+        io::copy(&mut File::open(history)?, &mut out)?;
+        final_events.iter().try_for_each(|event| write_event(&mut out, event))?;
+        out.flush()
+    };
+    copied().map_err(|error| {
+        let message = format!("cannot write {}: {error}", out.display());
+        let failed = CliError::refused(message);
+        match error.kind() {
+            ErrorKind::AlreadyExists => {
+                failed.hint("choose another file name; existing files are never overwritten")
+            }
+            _ => failed,
+        }
+    })
+}
+
+fn read_error(file: &Path, error: &io::Error) -> CliError {
+    let failed = CliError::refused(format!("cannot read {}: {error}", file.display()));
+    match error.kind() {
+        ErrorKind::NotFound => failed.hint("record one with `atoll bench run --history FILE`"),
+        _ => failed,
+    }
+}
+
+fn invalid_history_error(file: &Path, error: &HistoryLineError) -> CliError {
+    let failed = CliError::refused(format!("{}: {error}", file.display()));
+    match error {
+        HistoryLineError::Malformed { .. } => failed.hint(
+            "if this is the last line, the recording was interrupted; remove the line and retry",
+        ),
+        HistoryLineError::Invalid { .. } => {
+            failed.hint("histories of different runs cannot be concatenated")
+        }
+        HistoryLineError::Unreadable { .. } => failed,
+    }
+}

@@ -1,0 +1,226 @@
+//! The node selection arguments shared by testnet commands.
+//!
+//! [`atoll_testnet::select`] defines the selectors. This module parses them, looks up the owners of
+//! keys and prints the selected nodes, so that scripts can see the result of a random selection.
+
+use std::collections::BTreeMap;
+
+use atoll_client::{NodeId, Profile};
+use atoll_testnet::{
+    NodeSelection, RandomSample, SelectError, Selector, Selectors, StateDir, Testnet, TestnetNode,
+};
+use clap::Args;
+
+use super::TestnetNameArg;
+use crate::{
+    exit::{CliError, CliResult},
+    name::ByteName,
+    output::{self, OutputFormat, object},
+    request::connect_as,
+    ring,
+};
+
+/// Selects nodes of a testnet.
+#[derive(Args, Debug)]
+pub struct NodeSelectionArgs {
+    #[command(flatten)]
+    selector_args: NodeSelectorArgs,
+
+    /// Seed for --random; the same seed selects the same nodes [default: random]
+    #[arg(long, value_name = "NUMBER")]
+    seed: Option<u64>,
+
+    /// The bucket of the key in owners-of:KEY [default: default]
+    #[arg(long, value_name = "NAME")]
+    bucket: Option<String>,
+
+    #[command(flatten)]
+    testnet: TestnetNameArg,
+}
+
+/// The node selectors. At least one of these arguments is required.
+#[derive(Args, Debug)]
+#[group(required = true, multiple = true)]
+struct NodeSelectorArgs {
+    /// Nodes: n3 or 3, all, minority, majority, zone:ZONE, owners-of:KEY; several select their
+    /// union
+    #[arg(value_name = "NODE")]
+    selectors: Vec<Selectors>,
+
+    /// Select every node (same as `all`)
+    #[arg(long, conflicts_with = "selectors")]
+    all: bool,
+
+    /// Choose COUNT of the given nodes at random, or of all nodes if none is given [default: 1]
+    #[arg(long, value_name = "COUNT", num_args = 0..=1, default_missing_value = "1", value_parser = count)]
+    random: Option<usize>,
+}
+
+/// The nodes that a command applies to.
+pub struct SelectedNodes {
+    /// Their testnet.
+    pub testnet: Testnet,
+    /// The selected nodes, in testnet order. Never empty.
+    pub nodes: Vec<TestnetNode>,
+    /// The seed, if the selection was random.
+    pub seed: Option<u64>,
+}
+
+/// Resolves each group of selectors to nodes. An empty group selects every node.
+pub async fn choose_groups(
+    testnet: &Testnet,
+    groups: Vec<Selectors>,
+    random: Option<RandomSample>,
+    bucket: Option<&str>,
+) -> CliResult<Vec<Vec<TestnetNode>>> {
+    let selectors = groups.iter().flat_map(|Selectors(selectors)| selectors.clone()).collect();
+    let owners = owners(testnet, &NodeSelection { selectors, random }, bucket).await?;
+    let choose =
+        |Selectors(selectors)| NodeSelection { selectors, random }.choose(testnet, &owners);
+    groups.into_iter().map(choose).collect::<CliResult<_, _>>().map_err(failed_select)
+}
+
+impl NodeSelectionArgs {
+    /// Opens the testnet and resolves the selectors.
+    ///
+    /// # Errors
+    /// A selector is invalid or matches no node.
+    pub async fn choose(self, state_dir: &StateDir) -> CliResult<SelectedNodes> {
+        if let (None, Some(seed)) = (self.selector_args.random, self.seed) {
+            let message = format!("--seed {seed} has no effect without --random");
+            return Err(CliError::refused(message).hint("add --random, or leave it out"));
+        }
+        let testnet = self.testnet.open(state_dir)?;
+        // A random seed is short enough to be typed again.
+        let draw = || u64::from(rand::random::<u32>());
+        let seed = self.selector_args.random.map(|_| self.seed.unwrap_or_else(draw));
+        let random =
+            self.selector_args.random.zip(seed).map(|(count, seed)| RandomSample { count, seed });
+        let selectors: Vec<_> =
+            self.selector_args.selectors.into_iter().flat_map(|Selectors(all)| all).collect();
+        let are_names = selectors.iter().all(|selector| matches!(selector, Selector::Node(_)));
+        let (groups, bucket) = (vec![Selectors(selectors)], self.bucket.as_deref());
+        let nodes = choose_groups(&testnet, groups, random, bucket).await?.concat();
+        let selected = SelectedNodes { testnet, nodes, seed };
+        match seed {
+            Some(seed) => eprintln!("chosen with --seed {seed}: {}", selected.names()),
+            None if !are_names => eprintln!("chosen: {}", selected.names()),
+            None => {}
+        }
+        Ok(selected)
+    }
+}
+
+impl SelectedNodes {
+    /// Returns the node names separated by spaces, e.g. `n1 n4`.
+    pub fn names(&self) -> String {
+        self.list().join(" ")
+    }
+
+    /// Returns the node names.
+    pub fn list(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.id.to_string()).collect()
+    }
+
+    /// Prints the machine-readable result. In table format the progress lines are sufficient.
+    pub fn print_result(&self, action: &'static str, format: OutputFormat) {
+        match format {
+            OutputFormat::Table => {}
+            OutputFormat::Plain => self.list().iter().for_each(|name| println!("{name}")),
+            OutputFormat::Json => output::json(&object! {
+                schema: "atoll.testnet-nodes/v1",
+                name: self.testnet.name(),
+                action,
+                nodes: self.list(),
+                ?seed: self.seed,
+            }),
+        }
+    }
+}
+
+/// Looks up the current owners of each key in the selection.
+async fn owners(
+    testnet: &Testnet,
+    selection: &NodeSelection,
+    bucket: Option<&str>,
+) -> CliResult<BTreeMap<String, Vec<NodeId>>> {
+    let mut owners = BTreeMap::new();
+    if selection.keys().next().is_none() {
+        return match bucket {
+            None => Ok(owners),
+            Some(_) => {
+                Err(CliError::refused("--bucket applies only to the owners-of:KEY selector")
+                    .hint("owners-of:KEY --bucket NAME"))
+            }
+        };
+    }
+    let profile = Profile::load(&testnet.profile()).map_err(CliError::refused)?;
+    let client = connect_as(&profile).await.map_err(|failed| CliError {
+        message: format!("cannot look up the owners of a key: {}", failed.message),
+        ..failed
+    })?;
+    for key in selection.keys() {
+        let found = match ByteName::parse(key.as_bytes()) {
+            Ok(key) => ring::owners(&client, &key, bucket.unwrap_or("default")).await,
+            Err(message) => Err(CliError::refused(message)),
+        };
+        match found {
+            Ok(found) => owners.insert(key.to_owned(), found.owners),
+            Err(failed) => {
+                client.close().await;
+                return Err(failed);
+            }
+        };
+    }
+    client.close().await;
+    Ok(owners)
+}
+
+fn failed_select(error: SelectError) -> CliError {
+    let failed = CliError::refused(&error);
+    match error {
+        SelectError::Node(error) => error.into(),
+        SelectError::NoZone { .. } => {
+            failed.hint("`atoll testnet status` lists the zone of each node")
+        }
+        SelectError::NoMinority { .. } => failed.hint("select the node by name"),
+        SelectError::NoOwner { key, .. } => failed.hint(format!("atoll ring lookup {key}")),
+        SelectError::TooFew { nodes, .. } => failed.hint(format!("use --random {nodes} or less")),
+    }
+}
+
+/// Parses the value of `--random`.
+pub fn count(text: &str) -> CliResult<usize, String> {
+    match text.parse() {
+        Ok(count) if count > 0 => Ok(count),
+        Ok(_) => Err("the count must be at least 1".into()),
+        Err(_) => Err(format!(
+            "expected a count; to select a node, put it before --random: {text} --random"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser, Debug)]
+    struct SelectionCli {
+        #[command(flatten)]
+        nodes: NodeSelectionArgs,
+    }
+
+    /// `--seed` and `--bucket` alone must not be interpreted as selecting all nodes.
+    #[test]
+    fn node_selector_is_required() {
+        let parses = |line: &str| SelectionCli::try_parse_from(line.split(' ')).is_ok();
+        for line in ["x n1", "x --all", "x --random", "x n1,n2 --random 1 --seed 3", "x minority"] {
+            assert!(parses(line), "{line}");
+        }
+        for line in ["x --seed 3", "x --bucket b", "x --seed 3 --bucket b", "x --all n1"] {
+            assert!(!parses(line), "{line}");
+        }
+    }
+}

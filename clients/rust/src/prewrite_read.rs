@@ -1,0 +1,87 @@
+//! The read that precedes a put without a context.
+//!
+//! Two consecutive puts should not create siblings even if neither passes a context, so interactive
+//! clients (the CLI and the HTTP gateway) read the key first. The put proceeds even if that read
+//! fails because too few owners respond and no fallback has the key. It then replaces only the
+//! values that were read, and any others remain as siblings.
+
+use std::fmt;
+
+use atoll_antientropy::ContextToken;
+use atoll_ring::{ConsistencyLevel, QuorumRequest};
+use atoll_wire::ErrorCode;
+
+use crate::{Options, ReadReply, RequestError};
+
+/// The result of the read that precedes a put.
+#[derive(Clone, Debug)]
+pub struct PrewriteRead {
+    /// The context to pass to the put.
+    pub context: Option<ContextToken>,
+    /// Set if the read missed some or all owners.
+    pub missed: Option<MissedOwners>,
+}
+
+/// The extent to which the read before a put was incomplete. Its `Display` output describes the
+/// consequence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MissedOwners {
+    /// Too few owners responded.
+    Some,
+    /// No owner responded.
+    All,
+}
+
+impl fmt::Display for MissedOwners {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            MissedOwners::Some => {
+                "too few owners answered the read before the put; values that only the \
+                     others hold will stay as siblings"
+            }
+            MissedOwners::All => "no owner answered the read before the put; nothing is replaced",
+        })
+    }
+}
+
+impl PrewriteRead {
+    /// Reads a key with the caller's `read` function, falling back to a single replica if the
+    /// quorum is not met.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. A missed read quorum is an error only if the put is strict.
+    pub async fn perform<R>(
+        options: &Options,
+        read: impl Fn(Options) -> R,
+    ) -> Result<PrewriteRead, RequestError>
+    where
+        R: Future<Output = Result<ReadReply, RequestError>>,
+    {
+        let error = match read(options.clone()).await {
+            Ok(found) => return Ok(PrewriteRead { context: found.context, missed: None }),
+            Err(error) => error,
+        };
+        let is_sloppy = options.quorum.sloppy.unwrap_or(true);
+        if !is_sloppy || !is_quorum_error(&error) {
+            return Err(error);
+        }
+        let n = options.quorum.n;
+        let single_replica =
+            QuorumRequest { n, r: Some(ConsistencyLevel::Count(1)), ..QuorumRequest::default() };
+        match read(Options { quorum: single_replica, ..options.clone() }).await {
+            Ok(found) => {
+                Ok(PrewriteRead { context: found.context, missed: Some(MissedOwners::Some) })
+            }
+            Err(error) if is_quorum_error(&error) => {
+                Ok(PrewriteRead { context: None, missed: Some(MissedOwners::All) })
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns true if too few owners responded in time.
+fn is_quorum_error(error: &RequestError) -> bool {
+    matches!(error, RequestError::Failed(failure)
+        if matches!(failure.code, ErrorCode::ReadQuorumNotMet | ErrorCode::DeadlinePassed))
+}

@@ -1,0 +1,109 @@
+//! Parsers for request options: quorums, contexts, operation IDs and TTLs. Command-line arguments
+//! and URL parameters use the same syntax.
+
+use std::time::Duration;
+
+use atoll_client::{ConsistencyLevel, ContextToken, NodeId, Options, QuorumRequest, Ttl};
+use bytes::Bytes;
+use data_encoding::BASE64URL_NOPAD;
+
+/// The names of the options that control the quorum and routing of a read or write.
+pub const QUORUM: &[&str] = &["n", "r", "w", "pr", "pw", "dw", "strict", "timeout", "via"];
+
+/// Parses `text` and sets the option `name`, which must be one of [`QUORUM`].
+pub fn set_option(options: &mut Options, name: &str, text: &str) -> Result<(), String> {
+    let level = || text.parse::<ConsistencyLevel>().map(Some).map_err(|error| error.to_string());
+    let QuorumRequest { n, r, w, pr, pw, dw, sloppy } = &mut options.quorum;
+    match name {
+        "n" => {
+            *n = Some(text.parse().map_err(|_| format!("`{text}` is not a valid replica count"))?)
+        }
+        "r" => *r = level()?,
+        "w" => *w = level()?,
+        "pr" => *pr = level()?,
+        "pw" => *pw = level()?,
+        "dw" => *dw = level()?,
+        "strict" => *sloppy = Some(!parse_flag(text)?),
+        "timeout" => options.timeout = Some(parse_timeout(text)?),
+        "via" => options.via = Some(text.parse::<NodeId>().map_err(|error| error.to_string())?),
+        _ => return Err(format!("unknown option; expected one of {}", QUORUM.join(", "))),
+    }
+    Ok(())
+}
+
+/// Parses `true` or `false`. An empty string means true.
+pub fn parse_flag(text: &str) -> Result<bool, String> {
+    match text {
+        "" | "true" => Ok(true),
+        "false" => Ok(false),
+        _ => Err("expected true or false".into()),
+    }
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    match humantime::parse_duration(text) {
+        Ok(time) if time.is_zero() || time > Duration::from_secs(60) => {
+            Err("must be greater than 0 and at most 60s".into())
+        }
+        Ok(time) => Ok(time),
+        Err(_) => Err("expected a duration, e.g. 200ms or 2s".into()),
+    }
+}
+
+/// Parses a base64url-encoded causal context.
+pub fn parse_context(text: &str) -> Result<ContextToken, String> {
+    let bytes = BASE64URL_NOPAD.decode(text.trim().as_bytes()).map_err(|error| {
+        format!("invalid context: {error}; copy it from `atoll get KEY -o json`")
+    })?;
+    let token = ContextToken::from(Bytes::from(bytes));
+    token.peek().map_err(|error| error.to_string())?;
+    Ok(token)
+}
+
+/// Parses a non-zero hexadecimal operation ID.
+pub fn parse_operation(text: &str) -> Result<u128, String> {
+    match u128::from_str_radix(text, 16) {
+        Ok(number) if number != 0 => Ok(number),
+        Ok(_) => Err("the operation ID must not be 0; use a random value".into()),
+        Err(_) => {
+            Err("expected up to 32 hexadecimal digits, e.g. from `openssl rand -hex 16`".into())
+        }
+    }
+}
+
+/// Parses a TTL: `bucket`, `forever`, or a positive duration of at most 100 years.
+pub fn parse_ttl(text: &str) -> Result<Ttl, String> {
+    match text {
+        "bucket" => return Ok(Ttl::BucketDefault),
+        "forever" => return Ok(Ttl::Forever),
+        _ => {}
+    }
+    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    match time {
+        time if time.as_millis() == 0 => Err("the TTL must be greater than 0".into()),
+        time if time > TTL_MAX => {
+            Err("the TTL must be at most 100 years; use `forever` to disable expiry".into())
+        }
+        time => Ok(Ttl::For(time)),
+    }
+}
+
+/// The maximum TTL: 100 years of 365 days.
+const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+
+/// Encodes a causal context as base64url.
+pub fn context_text(context: &ContextToken) -> String {
+    BASE64URL_NOPAD.encode(context.as_bytes())
+}
+
+/// Parses the fencing token of a lock. Rejects 0, which means "no lock" on the wire and would
+/// bypass every fencing check.
+///
+/// # Errors
+/// Fails if the text is not a positive integer.
+pub fn parse_fencing_token(text: &str) -> Result<u64, String> {
+    let token = text.parse().ok().filter(|token| *token > 0);
+    token.ok_or_else(|| {
+        "expected a positive integer, such as the ATOLL_LOCK_TOKEN set by `atoll lock`".into()
+    })
+}

@@ -1,0 +1,236 @@
+//! The Paxos proposer, which changes a key.
+//!
+//! Any owner may propose at any time, and ballots resolve conflicts. The node that made the last
+//! change can skip the prepare phase if no higher ballot has been promised since.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use atoll_ring::{Epoch, NodeId};
+
+use crate::{
+    Acceptor, Ballot, ChangeOutcome, ChangeRequest, Majority, MajorityVerdict, ProposalError,
+    RegisterRecord, Stamped, TransactionPhase, request::CHANGE_HASH_MASK,
+    transaction::CachedTransaction,
+};
+
+/// A proposer's in-memory history of the operations on one key under its current ballot.
+#[derive(Clone, Debug, Default)]
+pub struct Proposer {
+    ballot: Ballot,
+    /// The outcomes of operations and transactions evicted from the record. `None` is a cancelled
+    /// transaction.
+    done: BTreeMap<u128, Option<ChangeOutcome>>,
+    /// The IDs and steps of the entries in `done`, oldest first.
+    order: VecDeque<(u128, u64)>,
+    /// The highest step of an operation whose outcome may have been lost.
+    forgotten: u64,
+    /// Transactions committed at this key that all their keys have finished.
+    finished: Vec<u128>,
+    limits: DedupLimits,
+}
+
+/// The number of outcomes retained to deduplicate late retries.
+#[derive(Clone, Copy, Debug)]
+pub struct DedupLimits {
+    /// Outcomes stored in the record, which survive a change of proposer. Defaults to
+    /// [`DedupLimits::IN_RECORD`].
+    pub in_record: usize,
+    /// Outcomes cached by the proposer. Defaults to 4096. Without this cache, a client whose round
+    /// trip spans more than 64 changes could never succeed.
+    pub in_proposer: usize,
+}
+
+impl DedupLimits {
+    /// The number of outcomes stored in a record. It is also the maximum number of requests per
+    /// round, so a retried round finds all of them under any ballot.
+    pub const IN_RECORD: usize = 64;
+}
+
+impl Default for DedupLimits {
+    fn default() -> Self {
+        DedupLimits { in_record: DedupLimits::IN_RECORD, in_proposer: 4096 }
+    }
+}
+
+/// The first step of a proposal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProposalPlan {
+    /// This node made the last change and continues from its own record with this ballot.
+    SkipPrepare(Ballot),
+    /// A majority must first promise this ballot.
+    Prepare(Ballot),
+}
+
+impl Proposer {
+    /// Creates a proposer with the given deduplication limits.
+    #[must_use]
+    pub fn with_limits(limits: DedupLimits) -> Proposer {
+        Proposer { limits, ..Proposer::default() }
+    }
+
+    /// Returns the number of cached operations and finished transactions.
+    #[must_use]
+    pub fn remembered_count(&self) -> usize {
+        self.done.len() + self.finished.len()
+    }
+
+    /// Records that all keys of a transaction have finished it, so the next record may drop it. If
+    /// this information is lost, the keys are notified again.
+    pub fn finished(&mut self, transaction: u128) {
+        self.finished.push(transaction);
+    }
+
+    /// Returns true if the next record may drop this transaction.
+    #[must_use]
+    pub fn has_finished(&self, transaction: u128) -> bool {
+        self.finished.contains(&transaction)
+    }
+
+    /// Decides whether this node needs a prepare phase, given its own acceptor and the partition
+    /// epoch. A new ballot is above `refused_by`, the highest ballot for which other owners have
+    /// rejected it.
+    #[must_use]
+    pub fn plan<R: Stamped>(
+        own: &Acceptor<R>,
+        refused_by: Ballot,
+        partition_epoch: Epoch,
+        node: NodeId,
+        start: u64,
+    ) -> ProposalPlan {
+        let ballot = own.record().stamp().ballot;
+        let is_ours =
+            (ballot.partition_epoch, ballot.node, ballot.start) == (partition_epoch, node, start);
+        match is_ours && own.promised() == ballot && refused_by <= ballot {
+            true => ProposalPlan::SkipPrepare(ballot),
+            false => {
+                let highest = own.promised().max(refused_by);
+                ProposalPlan::Prepare(Ballot::above(highest, partition_epoch, node, start))
+            }
+        }
+    }
+
+    /// Applies `requests` to `base` and returns the next record and their outcomes. `base` is the
+    /// newest record of a majority, or the local one if the ballot is unchanged. Without requests,
+    /// the record is only re-proposed under this ballot, which completes a failed proposer's round.
+    /// The outcomes are valid only once a majority has accepted the record, even if the value is
+    /// unchanged.
+    ///
+    /// `max_step` is the highest step that this node has seen. The caller must atomically pass the
+    /// record to its own [`Acceptor::accept`], which rejects it if a higher ballot was promised in
+    /// the meantime.
+    pub fn next(
+        &mut self,
+        ballot: Ballot,
+        base: &RegisterRecord,
+        requests: &[ChangeRequest],
+        max_step: u64,
+    ) -> (RegisterRecord, Vec<Result<ChangeOutcome, ProposalError>>) {
+        if self.ballot != ballot {
+            let forgotten = base.forgotten().max(base.transactions.forgotten);
+            let finished = std::mem::take(&mut self.finished);
+            *self = Proposer { ballot, forgotten, finished, ..Proposer::with_limits(self.limits) };
+        }
+        let mut record = base.clone().with_ballot(ballot);
+        record.forget_committed(&std::mem::take(&mut self.finished), max_step);
+        self.remember_ended(&mut record);
+        let outcomes = requests.iter().map(|request| {
+            if request.phase != TransactionPhase::Standalone {
+                let ended = self.done.get(&request.id).copied();
+                let known = CachedTransaction { ended, is_late: request.since < self.forgotten };
+                let outcome = record.apply_transaction_step(request, known, max_step);
+                self.remember_ended(&mut record);
+                return outcome;
+            }
+            if let Some((id, outcome)) = self.find_operation(&record, request.id) {
+                return if id == request.id {
+                    Ok(outcome)
+                } else {
+                    Err(ProposalError::OperationIdReused)
+                };
+            }
+            if request.since < self.forgotten {
+                return Err(ProposalError::Forgotten);
+            }
+            if let Some(intent) = record.intent() {
+                return Err(ProposalError::Held(intent.id));
+            }
+            let outcome = record.apply(request, max_step);
+            if let Some((id, step, outcome)) = record.forget(self.limits.in_record) {
+                self.remember(id, step, Some(outcome));
+            }
+            Ok(outcome)
+        });
+        let outcomes = outcomes.collect();
+        (record, outcomes)
+    }
+
+    /// Looks up an operation with the same client number as `id`, in the record and then in the
+    /// cache.
+    fn find_operation(&self, record: &RegisterRecord, id: u128) -> Option<(u128, ChangeOutcome)> {
+        let same_number = |other: &u128| (other ^ id) & !CHANGE_HASH_MASK == 0;
+        let in_record = record.remembered().find(|(other, ..)| same_number(other));
+        in_record.map(|(other, _, outcome)| (*other, *outcome)).or_else(|| {
+            let mut local = self.done.range(id & !CHANGE_HASH_MASK..=id | CHANGE_HASH_MASK);
+            local.next().and_then(|(other, outcome)| outcome.map(|outcome| (*other, outcome)))
+        })
+    }
+
+    fn remember_ended(&mut self, record: &mut RegisterRecord) {
+        while let Some(ended) = record.transactions.forget(self.limits.in_record) {
+            self.remember(ended.id, ended.step, ended.outcome);
+        }
+    }
+
+    fn remember(&mut self, id: u128, step: u64, outcome: Option<ChangeOutcome>) {
+        self.done.insert(id, outcome);
+        self.order.push_back((id, step));
+        if self.order.len() > self.limits.in_proposer
+            && let Some((id, step)) = self.order.pop_front()
+        {
+            self.done.remove(&id);
+            // transactions may be evicted out of step order
+            self.forgotten = self.forgotten.max(step);
+        }
+    }
+}
+
+/// The responses to a `prepare`.
+#[derive(Clone, Debug)]
+pub struct Promises<R = RegisterRecord> {
+    majority: Majority,
+    newest: R,
+}
+
+impl<R: Stamped> Promises<R> {
+    /// Starts without responses. `oldest` is the record of an owner that has accepted nothing.
+    #[must_use]
+    pub fn new(majority: Majority, oldest: R) -> Self {
+        Promises { majority: majority, newest: oldest }
+    }
+
+    /// Records an owner's promise and its accepted record.
+    pub fn promised(&mut self, owner: NodeId, record: &R) -> MajorityVerdict {
+        if record.stamp() > self.newest.stamp() {
+            self.newest = record.clone();
+        }
+        self.majority.agree(owner)
+    }
+
+    /// Records an owner's refusal.
+    pub fn refused(&mut self, owner: NodeId) -> MajorityVerdict {
+        self.majority.refuse(owner)
+    }
+
+    /// Returns the state of the quorum.
+    #[must_use]
+    pub fn verdict(&self) -> MajorityVerdict {
+        self.majority.verdict()
+    }
+
+    /// Returns the newest record among the promises, on which the next record must be based. It may
+    /// or may not have been accepted by a majority.
+    #[must_use]
+    pub fn base(&self) -> &R {
+        &self.newest
+    }
+}

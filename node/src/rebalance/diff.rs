@@ -1,0 +1,138 @@
+//! Finds the token ranges that a bootstrap must copy: those in which a Merkle tree shared with the
+//! source differs.
+//!
+//! Most data is already present after a crash, after a cancelled and restarted move, or on an owner
+//! that only changes its slot. A subtree that is empty locally must be copied entirely, so the
+//! descent stops at the depth of the local tree.
+
+use atoll_antientropy::merkle::{CellBatch, CellId, DifferingCells, HashWidth};
+use atoll_ring::NodeId;
+use atoll_wire::{CompareRequest, Reply, Request};
+
+use super::{
+    copy::{CopyInterruption, call_source},
+    job::CopyJob,
+};
+use crate::{
+    mutation::{self, Mutation},
+    replica::{LocalReplica, trees::TreeName},
+    storage::StoreError,
+};
+
+/// Tree cells per request.
+const CELLS_PER_CALL: usize = 256;
+
+/// Maximum number of differing cells to descend into. If more differ, they are copied entirely, as
+/// most of their content would be anyway.
+const CELLS_MAX: usize = 4096;
+
+/// Number of ranges that a partition is split into for a full copy.
+const PARTS: u32 = 4;
+
+/// An inclusive range of tokens.
+pub(super) type TokenInterval = (u64, u64);
+
+/// Returns the token ranges that differ, in order.
+pub(super) async fn differing(
+    replica: &LocalReplica,
+    job: &CopyJob,
+    source: NodeId,
+) -> Result<Vec<TokenInterval>, CopyInterruption> {
+    let partition = job.partition;
+    let bits = replica.cluster.view().partitions().count().ilog2();
+    let start = replica.cluster.view().partitions().start(partition).0;
+    let tokens = |cell: CellId| {
+        let tokens = cell.tokens(bits, start);
+        (*tokens.start(), *tokens.end())
+    };
+    let trees = &replica.trees;
+    if trees.keys(partition) == 0 || mutation::is_on(Mutation::SkipBarrier) {
+        let quarter = |part: u32| {
+            let child = |index: u32| tokens(CellId::ROOT.child(index));
+            let width = 16 / PARTS;
+            (child(part * width).0, child(part * width + width - 1).1)
+        };
+        return Ok((0..PARTS).map(quarter).collect());
+    }
+    let mut parts: Vec<TokenInterval> = Vec::new();
+    for name in trees.shared_of(source, partition) {
+        parts.extend(differing_in(replica, name, source).await?.into_iter().map(tokens));
+    }
+    Ok(merge_adjacent(parts))
+}
+
+/// Returns the cells of one tree that differ, descending only as far as necessary.
+async fn differing_in(
+    replica: &LocalReplica,
+    name: TreeName,
+    source: NodeId,
+) -> Result<Vec<CellId>, CopyInterruption> {
+    let trees = &replica.trees;
+    let failed = |_: StoreError| CopyInterruption::WaitFor(replica.cluster.id);
+    let depth = trees.depth(name).max(1);
+    let mut found: Vec<CellId> = Vec::new();
+    let mut paths = vec![0u32];
+    for level in 0..depth {
+        let mut next = Vec::new();
+        for chunk in paths.chunks(CELLS_PER_CALL) {
+            let children = |path: &u32| {
+                let cell = CellId { level, path: *path };
+                Ok((*path, trees.children(name, cell)?))
+            };
+            let ours = chunk.iter().map(children).collect::<Result<Vec<_>, _>>().map_err(failed)?;
+            let mut hashes = Vec::new();
+            // Use full-width hashes: a missed difference would lose data.
+            CellBatch::new(HashWidth::Full, ours.iter().copied()).encode_into(&mut hashes);
+            let TreeName { partition, n } = name;
+            let request =
+                CompareRequest { partition: partition.0, n, level, hashes: hashes.into() };
+            let Reply::Differing(response) =
+                call_source(&replica.cluster, source, Request::Compare(request)).await?
+            else {
+                return Err(CopyInterruption::WaitFor(source));
+            };
+            let response = DifferingCells::decode(&response.which, chunk.len(), false);
+            let response = response.map_err(|_| CopyInterruption::WaitFor(source))?;
+            for ((path, ours), differing) in ours.iter().zip(&response.children) {
+                for nibble in DifferingCells::indices(*differing) {
+                    let child = CellId { level, path: *path }.child(nibble);
+                    match ours[nibble as usize] {
+                        0 => found.push(child),
+                        _ => next.push(child),
+                    }
+                }
+            }
+        }
+        if level + 1 == depth || next.len() > CELLS_MAX {
+            found.extend(next);
+            break;
+        }
+        paths = next.into_iter().map(|cell| cell.path).collect();
+    }
+    Ok(found)
+}
+
+/// Sorts token ranges and merges adjacent ones.
+fn merge_adjacent(mut parts: Vec<TokenInterval>) -> Vec<TokenInterval> {
+    parts.sort_unstable();
+    let mut joined: Vec<TokenInterval> = Vec::new();
+    for (first, last) in parts {
+        match joined.last_mut() {
+            Some(before) if before.1.checked_add(1) == Some(first) => before.1 = last,
+            _ => joined.push((first, last)),
+        }
+    }
+    joined
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adjacent_ranges_are_merged_and_gaps_preserved() {
+        let parts = vec![(20, 29), (0, 9), (10, 19), (40, u64::MAX)];
+        assert_eq!(merge_adjacent(parts), [(0, 29), (40, u64::MAX)]);
+        assert_eq!(merge_adjacent(Vec::new()), []);
+    }
+}

@@ -1,0 +1,245 @@
+//! The responding side of anti-entropy: reports which of a peer's cells or keys differ locally.
+//!
+//! The responder is stateless. Roots are compared only under the same view, since the set of shared
+//! trees depends on it. The contents of one tree can be compared whenever both nodes keep it.
+//!
+//! A quarantined corrupt record is not in any tree. A peer that has lost the key entirely would
+//! then have an equal tree and finish its recovery without learning of the key. Such keys are
+//! therefore reported as differing ([`hidden`]).
+
+use std::collections::BTreeSet;
+
+use atoll_antientropy::merkle::{
+    CellBatch, CellId, ChildHashes, DifferingCells, HashWidth, LeafFingerprints as Fingerprints,
+    MerkleTree, UnmatchedKeys as Keys, unmatched,
+};
+use atoll_ring::{NodeId, Partition};
+use atoll_transport::Caller;
+use atoll_wire::{
+    CompareReply as DifferingReply, CompareRequest, CompareRootsRequest, EntriesReply,
+    EntriesRequest, Envelope, ErrorCode, Failure, Reply, Request, limits::COMPARE_TAIL_BYTES_MAX,
+};
+use bytes::Bytes;
+
+use super::AntiEntropy;
+use crate::{
+    cluster::Cluster,
+    replica::{
+        LocalReplica, buckets, storage_failure,
+        trees::{LEVEL_MAX, TreeName},
+        verifying,
+    },
+    request::failed,
+    storage::{guard::RowRange, rows},
+};
+
+/// Handles one request of an exchange.
+pub(crate) fn handle_request(
+    repair: &AntiEntropy,
+    caller: Caller,
+    envelope: &Envelope,
+    request: &Request,
+) -> Reply {
+    let Some(peer) = caller.node else {
+        let detail = "only a node that identifies itself can compare Merkle trees";
+        return failed(Failure::refused(ErrorCode::NotPermitted, detail));
+    };
+    let response = match request {
+        Request::CompareRoots(request) => compare_roots(repair, peer, envelope, request)
+            .map(|which| Reply::Differing(DifferingReply { which: which.encode() })),
+        Request::Compare(request) => compare_cells(&repair.replica, peer, request)
+            .map(|which| Reply::Differing(DifferingReply { which: which.encode() })),
+        Request::Entries(request) => compare_entries(&repair.replica, peer, request).map(|keys| {
+            let entries = keys.encode(&envelope.bucket.0, COMPARE_TAIL_BYTES_MAX);
+            Reply::Unmatched(EntriesReply { entries })
+        }),
+        _ => unreachable!("only the three comparison requests are routed here"),
+    };
+    response.unwrap_or_else(failed)
+}
+
+/// Returns the shared trees that differ.
+fn compare_roots(
+    repair: &AntiEntropy,
+    peer: NodeId,
+    envelope: &Envelope,
+    request: &CompareRootsRequest,
+) -> Result<DifferingCells, Failure> {
+    same_view(&repair.cluster, envelope)?;
+    let trees = &repair.replica.trees;
+    let shared = trees.shared(peer);
+    let local = MerkleTree::from_leaves(trees.roots(peer).into_iter());
+    let (level, tail) = request.roots.split_first().ok_or_else(malformed)?;
+    let cells = CellBatch::decode(&request.roots.slice_ref(tail)).map_err(|_| malformed())?;
+    let mut hidden = trees_with_hidden(&repair.replica, cells.width)?;
+    // A tree that may not match its records is never reported as equal.
+    let is_unverified = |rows| repair.replica.quarantine.has_unverified_digests(&rows);
+    if is_unverified(RowRange::ALL) {
+        hidden.extend(
+            shared.iter().filter(|it| is_unverified(RowRange::for_partition(it.partition))),
+        );
+    }
+    let mut response = DifferingCells::default();
+    let mut equal = Vec::new();
+    for remote in &cells.cells {
+        let cell = CellId { level: *level, path: remote.path };
+        let children = local.children(cell).ok_or_else(malformed)?;
+        let below = |child: CellId| {
+            let span = 1usize << (4 * (local.depth() - child.level));
+            let first = child.path as usize * span;
+            shared.get(first.min(shared.len())..(first + span).min(shared.len())).unwrap_or(&[])
+        };
+        let hides = |nibble: u32| below(cell.child(nibble)).iter().any(|one| hidden.contains(one));
+        let hiding =
+            (0..16).filter(|nibble| hides(*nibble)).fold(0, |bits, nibble| bits | 1 << nibble);
+        let differing = remote.differing(cells.width, &children) | hiding;
+        response.children.push(differing);
+        equal.extend(
+            DifferingCells::indices(!differing).flat_map(|nibble| below(cell.child(nibble))),
+        );
+        if cell.level + 1 == local.depth() {
+            let differing =
+                DifferingCells::indices(differing).map(|nibble| below(cell.child(nibble)).first());
+            response.depths.extend(differing.map(|one| one.map_or(0, |one| trees.depth(*one))));
+        }
+    }
+    repair.record_in_sync(peer, equal.into_iter().copied(), repair.clock.now());
+    Ok(response)
+}
+
+/// Returns the differing children of the given cells.
+fn compare_cells(
+    replica: &LocalReplica,
+    peer: NodeId,
+    request: &CompareRequest,
+) -> Result<DifferingCells, Failure> {
+    let name = tree(replica, peer, request.partition, request.n)?;
+    let cells = CellBatch::decode(&request.hashes).map_err(|_| malformed())?;
+    if request.level >= LEVEL_MAX {
+        return Err(malformed());
+    }
+    let trees = &replica.trees;
+    let hidden = hidden(replica, name, cells.width)?;
+    let paths: Vec<u32> =
+        hidden.iter().filter_map(|row| Some(trees.cell_of(row, request.level + 1)?.path)).collect();
+    let differing = |remote: &ChildHashes| {
+        let cell = checked_cell(request.level, remote.path)?;
+        let local = trees.children(name, cell).map_err(|error| storage_failure(&error))?;
+        let hiding = paths.iter().filter(|path| *path >> 4 == remote.path);
+        let hiding = hiding.fold(0, |bits, path| bits | 1 << (path % 16));
+        Ok(remote.differing(cells.width, &local) | hiding)
+    };
+    let children = cells.cells.iter().map(differing).collect::<Result<_, Failure>>()?;
+    Ok(DifferingCells { children, depths: Vec::new() })
+}
+
+/// Returns the differing keys in the given cells.
+fn compare_entries(
+    replica: &LocalReplica,
+    peer: NodeId,
+    request: &EntriesRequest,
+) -> Result<Keys, Failure> {
+    let name = tree(replica, peer, request.partition, request.n)?;
+    let remote = Fingerprints::decode(&request.fingerprints).map_err(|_| malformed())?;
+    let hidden = hidden(replica, name, remote.width)?;
+    let mut response = Keys::default();
+    let mut at = 0;
+    for (path, count) in remote.cells {
+        let cell = checked_cell(request.level, path)?;
+        let local = replica.trees.entries(name, cell);
+        let local = local.map_err(|error| storage_failure(&error))?;
+        let fingerprints: Vec<u64> = local.iter().map(|entry| entry.fingerprint).collect();
+        let (missing, left) =
+            unmatched(remote.width, &remote.fingerprints[at..at + count], &fingerprints);
+        let index =
+            |index: &usize| u32::try_from(at + index).expect("the message size bounds the index");
+        response.missing.extend(missing.iter().map(index));
+        let named = left.iter().filter_map(|index| rows::bucket_and_key(&local[*index].row));
+        response.keys.extend(named.map(|(bucket, key)| (bucket.0, key)));
+        let is_here = |row: &&Bytes| replica.trees.cell_of(row, request.level) == Some(cell);
+        let hiding = hidden.iter().filter(is_here).filter_map(rows::bucket_and_key);
+        response.keys.extend(hiding.map(|(bucket, key)| (bucket.0, key)));
+        at += count;
+    }
+    Ok(response)
+}
+
+/// Returns the quarantined keys of a tree that have no local record and so do not appear in it.
+/// They are reported only in full-width comparisons, which nodes that may have lost data use; other
+/// nodes do not need them.
+fn hidden(replica: &LocalReplica, name: TreeName, width: HashWidth) -> Result<Vec<Bytes>, Failure> {
+    if width == HashWidth::Short || replica.quarantine.key_count() == 0 {
+        return Ok(Vec::new());
+    }
+    let mut hidden = Vec::new();
+    for row in replica.quarantine.keys_of(name.partition, &Bytes::new(), usize::MAX) {
+        if replica.buckets.copies(buckets::bucket_of_row(&row)) != name.n {
+            continue;
+        }
+        let summary = replica.trees.summary(&row).map_err(|error| storage_failure(&error))?;
+        hidden.extend(summary.is_none().then_some(row));
+    }
+    Ok(hidden)
+}
+
+/// Returns the trees that have [`hidden`] keys.
+fn trees_with_hidden(
+    replica: &LocalReplica,
+    width: HashWidth,
+) -> Result<BTreeSet<TreeName>, Failure> {
+    if width == HashWidth::Short {
+        return Ok(BTreeSet::new());
+    }
+    let name = |row: &Bytes| {
+        let n = replica.buckets.copies(buckets::bucket_of_row(row));
+        Some(TreeName { partition: rows::partition_of_data(row)?, n })
+    };
+    let unverified: BTreeSet<TreeName> =
+        replica.quarantine.keys().iter().filter_map(|(row, _)| name(row)).collect();
+    let mut found = BTreeSet::new();
+    for name in unverified {
+        if !hidden(replica, name, width)?.is_empty() {
+            found.insert(name);
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the requested tree if it is shared with the peer and its digests are verified.
+fn tree(replica: &LocalReplica, peer: NodeId, partition: u16, n: u8) -> Result<TreeName, Failure> {
+    let name = TreeName { partition: Partition(partition), n };
+    if replica.trees.shared(peer).binary_search(&name).is_err() {
+        let detail = format!(
+            "{peer} and {} share no tree of partition {partition} with N={n}",
+            replica.cluster.id
+        );
+        return Err(Failure::refused(ErrorCode::StaleView, detail));
+    }
+    if replica.quarantine.has_unverified_digests(&RowRange::for_partition(name.partition)) {
+        return Err(verifying(&replica.cluster));
+    }
+    Ok(name)
+}
+
+fn checked_cell(level: u8, path: u32) -> Result<CellId, Failure> {
+    if level > LEVEL_MAX || u64::from(path) >= 1 << (4 * u32::from(level)) {
+        return Err(malformed());
+    }
+    Ok(CellId { level, path })
+}
+
+fn same_view(cluster: &Cluster, envelope: &Envelope) -> Result<(), Failure> {
+    let epoch = cluster.view().epoch();
+    if envelope.epoch != epoch {
+        let detail = format!(
+            "the comparison uses epoch {}, but this node is at epoch {epoch}",
+            envelope.epoch
+        );
+        return Err(Failure::refused(ErrorCode::StaleView, detail));
+    }
+    Ok(())
+}
+
+fn malformed() -> Failure {
+    Failure::refused(ErrorCode::Malformed, "comparison request names invalid Merkle tree cells")
+}

@@ -1,0 +1,178 @@
+//! Request handlers for listing, creating, altering and dropping buckets, and for changing access.
+//!
+//! A change is applied locally, persisted, and pushed to all reachable nodes before the reply,
+//! which lists the nodes that have it. Unreachable nodes receive it later ([`super::gossip`]).
+//! There is no consensus: concurrent changes are merged when the nodes reconnect.
+
+use std::sync::Arc;
+
+use atoll_transport::Caller;
+use atoll_wire::{
+    AccessChange, BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, ErrorCode,
+    Failure, GrantError, RegistryChange, Reply, Role,
+    bucket::{BucketChangeError, Registry},
+};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::gossip;
+use crate::{
+    audit::AuditLog,
+    replica::{
+        LocalReplica,
+        permissions::{self, Permissions},
+        storage_failure,
+        strong::min_revision,
+    },
+    request::failed,
+    storage::commit::CommitTicket,
+};
+
+/// Returns the registry. Nodes and operators receive all grants; users receive only their own.
+pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller) -> Reply {
+    let digest = replica.buckets.digest();
+    if query.known_digest == digest {
+        return Reply::Buckets(BucketsReply { digest, registry: Bytes::new() });
+    }
+    let mut registry = replica.buckets.registry();
+    if !caller.holder.roles.contains(Role::Node) && !caller.holder.roles.contains(Role::Operator) {
+        let own = registry.access().visible_to(&caller.holder.name);
+        registry.set_access(own);
+    }
+    Reply::Buckets(BucketsReply { digest, registry: registry.encode().into() })
+}
+
+/// Applies a change or merges another node's registry.
+pub(crate) async fn change(
+    replica: Arc<LocalReplica>,
+    permissions: Arc<Permissions>,
+    caller: Caller,
+    request: BucketChange,
+    deadline: Instant,
+) -> Reply {
+    if let RegistryChange::Access(change) = &request.change
+        && !matches!(change, AccessChange::Revoke(_))
+    {
+        // The change must supersede the newest version of a grant, which only a peer may have.
+        let now = replica.clock.now();
+        let limit = gossip::RESPONSE_TIMEOUT.min(deadline.saturating_duration_since(now) / 3);
+        gossip::pull_all(&replica, now + limit).await;
+    }
+    let me = replica.cluster.id;
+    if let Err(refusal) =
+        permissions::check_bucket_change(&permissions, &caller, &request.change, me)
+    {
+        return failed(refusal);
+    }
+    let result = match &request.change {
+        RegistryChange::Join => {
+            merge_registry(&replica, permissions.audit(), &caller, &request.registry).await
+        }
+        RegistryChange::Access(change) => {
+            apply_access_change(&replica, change, request.requested_ms, deadline).await
+        }
+        RegistryChange::Create(_) | RegistryChange::Alter(..) | RegistryChange::Drop(_) => {
+            apply_change(&replica, &request.change, deadline).await
+        }
+    };
+    result.map_or_else(failed, Reply::BucketChanged)
+}
+
+async fn merge_registry(
+    replica: &LocalReplica,
+    audit: Option<&AuditLog>,
+    caller: &Caller,
+    registry: &Bytes,
+) -> Result<BucketChangeReply, Failure> {
+    let registry = Registry::decode(registry, replica.cluster.view().bucket_n())
+        .map_err(|error| Failure::refused(ErrorCode::Malformed, error.to_string()))?;
+    let (before, access) = (replica.buckets.digest(), replica.buckets.access().borrow().clone());
+    let commit = replica.buckets.join(&registry);
+    if let Some(log) = audit
+        && *replica.buckets.access().borrow() != access
+    {
+        log.record_gossip(&caller.holder, caller.address, "push grants and revocations");
+    }
+    commit.done().await.map_err(|error| storage_failure(&error))?;
+    Ok(BucketChangeReply {
+        bucket: BucketId([0; 16]),
+        changed: before != replica.buckets.digest(),
+        acknowledged: vec![replica.cluster.id.0],
+        missing: Vec::new(),
+    })
+}
+
+async fn apply_change(
+    replica: &LocalReplica,
+    change: &RegistryChange,
+    deadline: Instant,
+) -> Result<BucketChangeReply, Failure> {
+    replica.check_change_allowed(matches!(change, RegistryChange::Drop(_)))?;
+    let (me, replicas) = (replica.cluster.id.0, replica.cluster.view().replicas());
+    if matches!(change, RegistryChange::Create(_)) {
+        replica.buckets.free_capacity();
+    }
+    let result = replica.buckets.change(|registry| {
+        let (bucket, changed) = match change {
+            RegistryChange::Create(wanted) => {
+                let (bucket, is_new) = registry.create(wanted, replicas, me)?;
+                if is_new {
+                    min_revision::for_new_bucket(replica, registry, wanted);
+                }
+                (bucket, is_new)
+            }
+            RegistryChange::Alter(bucket, alteration) => {
+                (*bucket, registry.alter(*bucket, alteration, me)?)
+            }
+            RegistryChange::Drop(bucket) => (*bucket, registry.drop_bucket(*bucket)?),
+            RegistryChange::Join | RegistryChange::Access(_) => {
+                unreachable!("joins and access changes are handled separately")
+            }
+        };
+        Ok(((bucket, changed), changed.then_some(bucket)))
+    });
+    let ((bucket, changed), commit) = result.map_err(|refused| failure(&refused))?;
+    commit_and_push(replica, bucket, changed, commit, deadline).await
+}
+
+async fn apply_access_change(
+    replica: &LocalReplica,
+    change: &AccessChange,
+    requested_ms: u64,
+    deadline: Instant,
+) -> Result<BucketChangeReply, Failure> {
+    let me = replica.cluster.id.0;
+    let at_ms = if requested_ms > 0 { requested_ms } else { replica.clock.wall_ms() };
+    let result = replica.buckets.change_access(|access| access.change(change, me, at_ms));
+    let refused = |reason: GrantError| Failure::refused(ErrorCode::BadGrant, reason.to_string());
+    let (changed, commit) = result.map_err(refused)?;
+    commit_and_push(replica, BucketId([0; 16]), changed, commit, deadline).await
+}
+
+/// Waits until a change is durable, then pushes the registry to all reachable nodes.
+async fn commit_and_push(
+    replica: &LocalReplica,
+    bucket: BucketId,
+    changed: bool,
+    commit: CommitTicket,
+    deadline: Instant,
+) -> Result<BucketChangeReply, Failure> {
+    commit.done().await.map_err(|error| storage_failure(&error))?;
+    let (mut known, missing) = gossip::push_all(replica, deadline).await;
+    known.push(replica.cluster.id.0);
+    known.sort_unstable();
+    Ok(BucketChangeReply { bucket, changed, acknowledged: known, missing })
+}
+
+fn failure(refused: &BucketChangeError) -> Failure {
+    let code = match refused {
+        BucketChangeError::Invalid(_) | BucketChangeError::CannotDropDefault => {
+            ErrorCode::BadBucket
+        }
+        BucketChangeError::Exists { .. } => ErrorCode::BucketExists,
+        BucketChangeError::Unknown { .. } => ErrorCode::UnknownBucket,
+        BucketChangeError::Dropped { .. } => ErrorCode::BucketDropped,
+        BucketChangeError::TooMany => ErrorCode::TooManyBuckets,
+    };
+    Failure::refused(code, refused.to_string())
+}

@@ -1,0 +1,209 @@
+//! The location of a key in the ring, according to one view.
+
+use std::sync::Arc;
+
+use atoll_antientropy::{CausalContext, ContextToken, Dot, INTERVALS_MAX, Kind, TokenError};
+use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, Token, View};
+use atoll_wire::{
+    BucketId, Envelope, ErrorCode, Failure,
+    bucket::{Definition, RegistryEntry},
+    limits::KEY_BYTES_MAX,
+};
+use bytes::Bytes;
+
+use crate::{
+    cluster::Cluster,
+    mutation::{self, Mutation},
+    replica::LocalReplica,
+    request::{RequestContext, trace::TraceHandle},
+    storage::rows,
+    threads::Scope,
+};
+
+/// A key's placement in the ring under one view.
+#[derive(Clone)]
+pub(crate) struct KeyRoute {
+    pub(crate) view: Arc<View>,
+    pub(crate) partition: Partition,
+    pub(crate) bucket: BucketId,
+    /// The kind of the bucket's values.
+    pub(crate) kind: Kind,
+    pub(crate) key: Bytes,
+    pub(crate) row: Bytes,
+    pub(crate) entry: Arc<RegistryEntry>,
+}
+
+impl KeyRoute {
+    /// Resolves a key's placement. Fails if the key length is invalid or the bucket is unknown or
+    /// dropped.
+    pub(crate) fn new(
+        replica: &LocalReplica,
+        bucket: BucketId,
+        key: Bytes,
+    ) -> Result<Self, Failure> {
+        if key.is_empty() || key.len() > KEY_BYTES_MAX {
+            let detail = format!(
+                "a key must have 1 to {KEY_BYTES_MAX} bytes, but this one has {}",
+                key.len()
+            );
+            return Err(Failure::refused(ErrorCode::KeyLength, detail));
+        }
+        let view = replica.cluster.view();
+        let entry = replica.buckets.active(bucket)?;
+        let kind = entry.definition.kind;
+        let token = Token::for_key(&bucket.0, &key);
+        let partition = view.partition(token);
+        let row = rows::data(partition, token, bucket, &key);
+        Ok(KeyRoute { view, partition, bucket, kind, key, row, entry })
+    }
+
+    /// Returns the placement shared by all of a bucket's keys in one partition.
+    pub(crate) fn for_partition(
+        replica: &LocalReplica,
+        bucket: BucketId,
+        partition: Partition,
+    ) -> Result<Self, Failure> {
+        let route = KeyRoute::new(replica, bucket, Bytes::from_static(b"any"))?;
+        Ok(KeyRoute { partition, key: Bytes::new(), row: Bytes::new(), ..route })
+    }
+
+    /// Returns the same key's placement under the node's current view.
+    pub(crate) fn refresh(&self, cluster: &Cluster) -> Self {
+        KeyRoute { view: cluster.view(), ..self.clone() }
+    }
+
+    /// Returns the task scope for work on the key.
+    pub(crate) fn scope(&self) -> Scope {
+        Scope::Partition(self.partition)
+    }
+
+    /// Returns the epoch of the view that this route is based on.
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.view.epoch()
+    }
+
+    /// Returns true if the partition has changed since, according to the current view.
+    pub(crate) fn is_stale(&self, cluster: &Cluster) -> bool {
+        self.epoch() < cluster.view().last_changed(self.partition)
+    }
+
+    /// Returns the envelope for a message planned with this route.
+    pub(crate) fn envelope(&self, cluster: &Cluster, ctx: RequestContext) -> Envelope {
+        let envelope = cluster.envelope_for(ctx.deadline, ctx.operation, self.bucket);
+        Envelope {
+            epoch: self.epoch(),
+            trace: matches!(ctx.traced, TraceHandle::Active(_)),
+            ..envelope
+        }
+    }
+
+    /// Returns the key's position on the ring.
+    pub(crate) fn token(&self) -> Token {
+        Token::for_key(&self.bucket.0, &self.key)
+    }
+
+    /// Returns the bucket's replication factor.
+    pub(crate) fn bucket_n(&self) -> u8 {
+        self.definition().n
+    }
+
+    /// Returns the bucket's definition as of the start of the request.
+    pub(crate) fn definition(&self) -> &Definition {
+        &self.entry.definition
+    }
+
+    /// Returns true if every write that a read with this quorum must see was acknowledged by a
+    /// majority of the bucket's owners.
+    pub(crate) fn meets_only_majorities(&self, quorum: &atoll_ring::Quorum) -> bool {
+        quorum.n() == self.bucket_n() && quorum.read_requirements().owners <= quorum.n().div_ceil(2)
+    }
+
+    /// Returns the first `n` owners.
+    pub(crate) fn owners(&self, n: u8) -> PartitionOwners<'_> {
+        self.view.owners(self.partition).first(n)
+    }
+
+    /// Returns the owners that a read may query: all of the first `n`.
+    pub(crate) fn owners_to_read(&self, n: u8) -> PartitionOwners<'_> {
+        match self.owners(n) {
+            PartitionOwners::Joint { old, .. } if mutation::is_on(Mutation::ReadOldOnly) => {
+                PartitionOwners::One(old)
+            }
+            owners => owners,
+        }
+    }
+
+    /// Returns the first owner. During a move, this is the first of the old owners.
+    pub(crate) fn first_owner(&self) -> NodeId {
+        self.owners(1).all()[0]
+    }
+
+    /// Decodes a context token, and checks that it was issued for this key.
+    pub(crate) fn open_context(
+        &self,
+        cluster: &Cluster,
+        token: Bytes,
+    ) -> Result<CausalContext, Failure> {
+        if token.is_empty() {
+            return Ok(CausalContext::new());
+        }
+        let cluster_id = self.view.cluster().0;
+        ContextToken::from(token)
+            .open(&cluster.secret, &cluster_id, &self.bucket.0, &self.key)
+            .map_err(|error| {
+                let code = match error {
+                    TokenError::OtherCluster => ErrorCode::ContextOtherCluster,
+                    TokenError::OtherKey => ErrorCode::ContextOtherKey,
+                    TokenError::Malformed | TokenError::Forged | TokenError::TooLong => {
+                        ErrorCode::ContextMalformed
+                    }
+                };
+                Failure::refused(
+                    code,
+                    format!("{error}; read the key again to get a valid context"),
+                )
+            })
+    }
+
+    /// Encodes a context as a token, which is empty if the context is.
+    ///
+    /// Each crash of an owner may add an interval, and a token holds only a limited number. For a
+    /// register, a longer context is abridged to the part that replaces the live values, `alive`.
+    /// For other kinds no token is returned, and a removal without a context reads the key first.
+    pub(crate) fn seal_context(
+        &self,
+        cluster: &Cluster,
+        context: &CausalContext,
+        alive: &[Dot],
+    ) -> Bytes {
+        let abridged;
+        let context = match context.intervals() > INTERVALS_MAX {
+            false => context,
+            true if self.kind == Kind::Register => {
+                abridged = context.truncated(INTERVALS_MAX, alive);
+                &abridged
+            }
+            true => return Bytes::new(),
+        };
+        if context.is_empty() {
+            return Bytes::new();
+        }
+        let cluster_id = self.view.cluster().0;
+        ContextToken::seal(&cluster.secret, &cluster_id, &self.bucket.0, &self.key, context)
+            .as_bytes()
+            .clone()
+    }
+}
+
+pub(crate) fn check_value(value: &Bytes, route: &KeyRoute) -> Result<(), Failure> {
+    let bytes_max = route.definition().properties.value_bytes_max();
+    if value.len() > bytes_max {
+        let (name, bytes) = (&route.definition().name, value.len());
+        let detail = format!(
+            "a value in bucket `{name}` may have at most {bytes_max} bytes, but this one \
+                 has {bytes}"
+        );
+        return Err(Failure::refused(ErrorCode::ValueTooLarge, detail));
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! Statistics kept with the Merkle trees: tombstones per bucket, and the next expiry time.
+//!
+//! Every queued record updates the trees, so these are available without reading any rows.
+
+use std::collections::BTreeMap;
+
+use atoll_antientropy::Lifetime;
+use atoll_ring::Partition;
+use atoll_wire::BucketId;
+use bytes::Bytes;
+
+use super::{MerkleTrees, PartitionTrees, TreesState};
+use crate::{replica::buckets::bucket_of_row, storage::rows};
+
+/// The statistics of one tree.
+#[derive(Default)]
+pub(super) struct TreeStats {
+    /// Tombstone counts for the buckets that have any.
+    tombstones: BTreeMap<BucketId, TombstoneCounts>,
+    /// A lower bound on the next expiry time. Replacing a value does not raise it.
+    next_expiry_ms: Option<u64>,
+}
+
+/// The numbers of collectable and permanent tombstones.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct TombstoneCounts {
+    pub(crate) to_collect: u64,
+    pub(crate) permanent: u64,
+}
+
+impl TreeStats {
+    /// Counts a record as added (`by` = 1) or removed (`by` = -1).
+    pub(super) fn count(&mut self, row: &Bytes, lifetime: Lifetime, by: i64) {
+        match lifetime {
+            Lifetime::Expires(end) if by > 0 => {
+                self.next_expiry_ms = Some(self.next_expiry_ms.map_or(end, |next| next.min(end)));
+            }
+            Lifetime::Alive | Lifetime::Expires(_) => {}
+            Lifetime::Tombstone | Lifetime::PermanentTombstone => {
+                let bucket = bucket_of_row(row);
+                let both = self.tombstones.entry(bucket).or_default();
+                let count = match lifetime {
+                    Lifetime::Tombstone => &mut both.to_collect,
+                    _ => &mut both.permanent,
+                };
+                *count = count.saturating_add_signed(by);
+                if *both == TombstoneCounts::default() {
+                    self.tombstones.remove(&bucket);
+                }
+            }
+        }
+    }
+}
+
+impl MerkleTrees {
+    /// Returns the tombstone counts of one bucket, or of all.
+    pub(crate) fn tombstones(&self, bucket: Option<BucketId>) -> TombstoneCounts {
+        let mut sum = TombstoneCounts::default();
+        for (bucket_id, counts) in
+            self.state.lock().all().flat_map(|counted| &counted.stats.tombstones)
+        {
+            if bucket.is_none_or(|bucket| bucket == *bucket_id) {
+                sum.to_collect += counts.to_collect;
+                sum.permanent += counts.permanent;
+            }
+        }
+        sum
+    }
+
+    /// Returns the number of the partition's trees that have collectable tombstones.
+    pub(crate) fn with_tombstones_to_collect(&self, partition: Partition) -> usize {
+        let has_any =
+            |stats: &&mut TreeStats| stats.tombstones.values().any(|it| it.to_collect > 0);
+        self.state.lock().partition_stats(partition).filter(has_any).count()
+    }
+
+    /// Returns a lower bound on the partition's next expiry time, or `u64::MAX` if no value
+    /// expires.
+    pub(crate) fn next_expiry_ms(&self, partition: Partition) -> u64 {
+        let next =
+            self.state.lock().partition_stats(partition).filter_map(|it| it.next_expiry_ms).min();
+        next.unwrap_or(u64::MAX)
+    }
+
+    /// Clears a partition's expiry times. The caller must scan all its rows and
+    /// [record](MerkleTrees::note_expiry) each expiry again.
+    pub(crate) fn forget_expiries(&self, partition: Partition) {
+        self.state.lock().partition_stats(partition).for_each(|stats| stats.next_expiry_ms = None);
+    }
+
+    pub(crate) fn note_expiry(&self, row: &Bytes, end_ms: u64) {
+        let Some(partition) = rows::partition_of_data(row) else { return };
+        let note = |stats: &mut TreeStats| stats.count(row, Lifetime::Expires(end_ms), 1);
+        self.state.lock().partition_stats(partition).for_each(note);
+    }
+}
+
+impl TreesState {
+    fn partition_stats(&mut self, partition: Partition) -> impl Iterator<Item = &mut TreeStats> {
+        let owned = self.owned.get_mut(partition.index()).into_iter().flatten();
+        owned
+            .flat_map(|PartitionTrees { trees, .. }| trees.values_mut())
+            .map(|counted| &mut counted.stats)
+    }
+}

@@ -1,0 +1,263 @@
+//! This node's GC watermarks, and the states that they reject.
+//!
+//! A watermark asserts that the local records reflect every event below it. It therefore goes
+//! through the same commit queue, after the records that make it true and before any removal that
+//! relies on it. After a crash, a truncated WAL or a restore, records and watermarks are then from
+//! the same moment. The assertion does not hold for a key whose record was corrupt, or for a shard
+//! that this node no longer owns.
+//!
+//! ```text
+//!   meta   `floor/<partition><N>`   the encoded watermark
+//! ```
+
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
+
+use atoll_antientropy::{CrdtState, Dot, GcWatermark, WatermarkedState};
+use atoll_ring::{NodeId, Partition, View};
+use atoll_wire::{AckLevel, ErrorCode, Failure, Shard, ShardWatermarks};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::LocalReplica;
+use crate::{
+    mutation::{self, Mutation},
+    replica::buckets::bucket_of_row,
+    storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows},
+};
+
+/// A node's GC watermarks, by shard.
+pub(crate) struct WatermarkStore {
+    disk: Arc<CommitQueue>,
+    tables: Mutex<WatermarkTables>,
+}
+
+#[derive(Default)]
+struct WatermarkTables {
+    current: ShardWatermarks,
+    /// Watermarks proposed by rounds since startup. They are not persisted, because no in-flight
+    /// message survives a restart.
+    fences: ShardWatermarks,
+    /// The watermarks of other owners that this node is catching up with, by attempt number.
+    awaited: BTreeMap<u64, ShardWatermarks>,
+    attempts: u64,
+    /// Corrupt records found since startup.
+    corruptions: u64,
+}
+
+/// The GC watermarks that apply to one key.
+#[derive(Default)]
+pub(crate) struct KeyWatermark {
+    /// The watermark that is valid for the key.
+    pub(crate) current: GcWatermark,
+    /// The watermark that will become valid: another owner's, or the local one while the record is
+    /// being repaired.
+    awaited: GcWatermark,
+}
+
+impl KeyWatermark {
+    /// Returns the watermarks for a row. Call this after reading the record, since the read may
+    /// detect corruption.
+    pub(crate) fn for_row(replica: &LocalReplica, row: &Bytes) -> KeyWatermark {
+        let tables = replica.watermarks.tables.lock();
+        if tables.current.is_empty() && tables.awaited.is_empty() {
+            return KeyWatermark::default();
+        }
+        let Some(shard) = shard_of(replica, row) else { return KeyWatermark::default() };
+        let mut watermark = KeyWatermark::default();
+        if let Some(current) = tables.current.get(&shard) {
+            match replica.quarantine.covers(row) && !mutation::is_on(Mutation::DamagedIsCollected) {
+                true => watermark.awaited = current.clone(),
+                false => watermark.current = current.clone(),
+            }
+        }
+        for awaited in tables.awaited.values().filter_map(|watermarks| watermarks.get(&shard)) {
+            watermark.awaited.join(awaited);
+        }
+        watermark
+    }
+
+    /// Returns true if watermarks cannot affect a join with `incoming`, whatever the record
+    /// contains. This holds for every new change.
+    pub(crate) fn is_irrelevant_to(&self, incoming: &WatermarkedState) -> bool {
+        let nothing = CrdtState::unknown(incoming.state.kind());
+        self.current.covers(&incoming.watermark)
+            && !incoming.holds_obsolete(&nothing, &self.current)
+            && !incoming.holds_obsolete(&nothing, &self.awaited)
+            && !mutation::is_on(Mutation::WatermarkAgainstOwners)
+    }
+
+    /// Joins another node's state into the local state of the key.
+    ///
+    /// # Errors
+    /// The incoming state has a value below an awaited watermark. This node cannot determine yet
+    /// whether it is obsolete, so the sender must keep it.
+    pub(crate) fn join(
+        &self,
+        own: CrdtState,
+        mut incoming: WatermarkedState,
+    ) -> Result<WatermarkedState, Failure> {
+        if incoming.holds_obsolete(&own, &self.awaited) {
+            let detail =
+                "this owner is catching up and cannot determine yet whether the value was deleted";
+            let failure = Failure::refused(ErrorCode::StaleView, detail);
+            return Err(Failure { retry_after_ms: 100, ..failure });
+        }
+        if mutation::is_on(Mutation::WatermarkForAbsentOnly) && !own.is_unknown() {
+            incoming.watermark.join(&self.current);
+        }
+        if mutation::is_on(Mutation::WatermarkAgainstOwners) {
+            incoming.watermark = GcWatermark::default();
+        }
+        let mut own = WatermarkedState { state: own, watermark: self.current.clone() };
+        own.join(incoming);
+        Ok(own)
+    }
+}
+
+/// Returns true if a change with this event arrives too late: a GC round has fenced the event and
+/// may have found it on no disk.
+pub(crate) fn is_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> bool {
+    let tables = replica.watermarks.tables.lock();
+    let both = [&tables.fences, &tables.current];
+    both.iter().any(|watermarks| !watermarks.is_empty())
+        && shard_of(replica, row).is_some_and(|shard| {
+            both.iter()
+                .filter_map(|watermarks| watermarks.get(&shard))
+                .any(|watermark| watermark.contains(event))
+        })
+}
+
+/// Returns the shard of a row, or `None` if its bucket's tombstones are not collected.
+pub(crate) fn shard_of(replica: &LocalReplica, row: &Bytes) -> Option<Shard> {
+    let bucket = replica.buckets.entry(bucket_of_row(row))?;
+    let shard = Shard { partition: rows::partition_of_data(row)?, copies: bucket.definition.n };
+    bucket.definition.kind.is_collectable().then_some(shard)
+}
+
+impl WatermarkStore {
+    /// Loads the stored watermarks. A corrupt one is ignored; the next round restores it.
+    pub(crate) fn open(
+        disk: Arc<CommitQueue>,
+        view: &View,
+        me: NodeId,
+    ) -> Result<Self, StoreError> {
+        let mut tables = WatermarkTables::default();
+        for (row, value) in disk.scan(Keyspace::Meta, rows::WATERMARK, None, usize::MAX)? {
+            match rows::read_watermark(&row, &value) {
+                Some((shard, watermark)) => drop(tables.current.insert(shard, watermark)),
+                None => {
+                    tracing::warn!(row = %row.escape_ascii(), "ignoring a corrupt GC watermark")
+                }
+            }
+        }
+        let watermarks = WatermarkStore { disk, tables: Mutex::new(tables) };
+        watermarks.follow(view, me);
+        Ok(watermarks)
+    }
+
+    /// Drops the watermarks of shards that this node no longer owns, before any of their rows is
+    /// handed off.
+    pub(crate) fn follow(&self, view: &View, me: NodeId) {
+        if !mutation::is_on(Mutation::KeepWatermark) {
+            self.drop_where(|shard| !owns(view, me, shard));
+        }
+    }
+
+    /// Records a corrupt record, which ends this node's participation in the current GC round.
+    pub(crate) fn record_corruption(&self) {
+        self.tables.lock().corruptions += 1;
+    }
+
+    /// Returns the value for [`atoll_wire::Collected::continuity`].
+    pub(crate) fn continuity(&self, replica: &LocalReplica) -> u64 {
+        let incarnation_id =
+            replica.lifecycle.start_id() ^ (u64::from(replica.lifecycle.incarnation()) << 16);
+        let corruptions = self.tables.lock().corruptions;
+        incarnation_id.wrapping_add(corruptions + self.disk.guard().damage_count())
+    }
+
+    /// Returns the watermarks of the partitions from `first` to `last`.
+    pub(crate) fn between(&self, first: Partition, last: Partition) -> ShardWatermarks {
+        let tables = self.tables.lock();
+        let current = tables.current.range(shards_of(first, last));
+        current.map(|(shard, watermark)| (*shard, watermark.clone())).collect()
+    }
+
+    pub(crate) fn get(&self, shard: Shard) -> GcWatermark {
+        self.tables.lock().current.get(&shard).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn raise(&self, watermarks: ShardWatermarks) {
+        let mut tables = self.tables.lock();
+        let raise = |(shard, watermark)| {
+            let current = tables.current.entry(shard).or_default();
+            current.join(&watermark);
+            meta::write(rows::watermark(shard), &current.encode())
+        };
+        let writes = watermarks.into_iter().map(raise).collect();
+        if !mutation::is_on(Mutation::ForgetWatermark) {
+            self.write(writes);
+        }
+    }
+
+    /// Rejects changes below these watermarks from now on.
+    pub(crate) fn fence(&self, watermarks: &ShardWatermarks) {
+        let mut tables = self.tables.lock();
+        for (shard, watermark) in watermarks {
+            tables.fences.entry(*shard).or_default().join(watermark);
+        }
+    }
+
+    /// Until the guard is dropped, accepts unknown values below these watermarks only from replicas
+    /// that have the watermark.
+    pub(crate) fn await_watermarks(&self, watermarks: ShardWatermarks) -> AwaitGuard<'_> {
+        let mut tables = self.tables.lock();
+        tables.attempts += 1;
+        let attempt = tables.attempts;
+        tables.awaited.insert(attempt, watermarks);
+        AwaitGuard { watermarks: self, attempt }
+    }
+
+    pub(crate) fn drop_where(&self, is_void: impl Fn(Shard) -> bool) {
+        let mut writes = Vec::new();
+        self.tables.lock().current.retain(|shard, _| {
+            if is_void(*shard) {
+                writes.push(RowWrite {
+                    space: Keyspace::Meta,
+                    row: rows::watermark(*shard),
+                    value: None,
+                });
+            }
+            !is_void(*shard)
+        });
+        self.write(writes);
+    }
+
+    fn write(&self, writes: Vec<RowWrite>) {
+        if !writes.is_empty() {
+            drop(self.disk.write(writes, AckLevel::Durable));
+        }
+    }
+}
+
+/// See [`WatermarkStore::await_watermarks`].
+pub(crate) struct AwaitGuard<'a> {
+    watermarks: &'a WatermarkStore,
+    attempt: u64,
+}
+
+impl Drop for AwaitGuard<'_> {
+    fn drop(&mut self) {
+        self.watermarks.tables.lock().awaited.remove(&self.attempt);
+    }
+}
+
+/// Returns true if a node is one of the owners of a shard.
+pub(crate) fn owns(view: &View, node: NodeId, shard: Shard) -> bool {
+    view.owners(shard.partition).first(shard.copies).contains(node)
+}
+
+/// Returns the range of all shards of the partitions from `first` to `last`.
+pub(crate) fn shards_of(first: Partition, last: Partition) -> RangeInclusive<Shard> {
+    Shard { partition: first, copies: 0 }..=Shard { partition: last, copies: u8::MAX }
+}

@@ -1,0 +1,692 @@
+//! The Paxos proposer of a strong key: the owner that applies changes to it.
+//!
+//! At most one round per key is in progress. Requests that arrive during a round are batched into
+//! the next one, so a hundred clients of one key cost about as much as a few. If this node was also
+//! the previous proposer, it skips the prepare phase and a round takes one round trip to the
+//! owners. Otherwise it first collects promises.
+//!
+//! ```text
+//!   pending ─▶ [ plan ─(prepare)─▶ build next record ─▶ accept, at a majority ] ─▶ answered
+//!                 ▲                                         │
+//!                 └──────── a higher ballot was promised ───┘   exponential backoff
+//! ```
+//!
+//! Retrying a round is idempotent: both the record and the proposer recognize requests by their
+//! IDs.
+
+use std::{sync::Arc, time::Duration};
+
+use atoll_paxos::{
+    Acceptor, Ballot, ChangeOutcome as ProposalOutcome, ChangeRequest as ProposalRequest, Majority,
+    MajorityVerdict, Promises, ProposalError, ProposalPlan, Proposer,
+};
+use atoll_ring::{Epoch, NodeId};
+use atoll_transport::BoxFuture;
+use atoll_wire::{
+    BucketId, ConsensusResult, ErrorCode, Failure, FetchRequest, Receipt, RecoveryStatus,
+    ReplicaOutcome, ReplicateRequest, Reply, Request, TraceEvent, WriteEffect,
+};
+use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::{sync::oneshot, time::Instant};
+
+use super::{ReplicaReports, StrongCoordinator, proposers::PendingProposal};
+use crate::{
+    cluster::{Cluster, restart_fence::FenceMark},
+    mutation::{self, Mutation},
+    replica::{
+        LocalReplica, fence,
+        route::KeyRoute,
+        strong::{StrongState, min_revision, owner},
+    },
+    request::{HOP_TIMEOUT, RequestContext, trace::TraceHandle},
+    storage::{commit::CommitTicket, summary::RecordSummary},
+};
+
+/// The initial and maximum backoff of a proposer whose ballot was rejected.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(2);
+const MAX_BACKOFF: Duration = Duration::from_millis(250);
+
+/// Time past its deadline for which a request waits for the round before it reports a timeout
+/// itself.
+const DEADLINE_GRACE: Duration = Duration::from_millis(20);
+
+/// The result of a Paxos round for one request.
+#[derive(Clone)]
+pub(super) struct RoundDecision {
+    /// `None` if the request contained no proposal.
+    pub(super) outcome: Option<Result<ProposalOutcome, ProposalError>>,
+    /// True if the request was already sent to other owners in an earlier, failed attempt.
+    pub(super) was_sent: bool,
+    pub(super) receipt: Receipt,
+}
+
+/// The bucket, key and storage row of a strong key.
+#[derive(Clone)]
+struct StrongKeyId {
+    bucket: BucketId,
+    key: Bytes,
+    row: Bytes,
+}
+
+/// Submits a proposal for a key that this node owns and waits for the round that decides it.
+///
+/// # Errors
+/// Returns the failure that stopped the round. Its effect is [`WriteEffect::NotApplied`] only if
+/// the proposal was not sent to any owner.
+pub(super) async fn decide(
+    strong: &Arc<StrongCoordinator>,
+    route: &KeyRoute,
+    proposal: Option<ProposalRequest>,
+    ctx: RequestContext,
+) -> Result<RoundDecision, Failure> {
+    let key_id =
+        StrongKeyId { bucket: route.bucket, key: route.key.clone(), row: route.row.clone() };
+    let (reply_tx, reply_rx) = oneshot::channel();
+    if strong.proposers.enqueue(&key_id.row, PendingProposal { proposal, ctx, reply_tx }) {
+        strong.tasks.spawn_in(route.scope(), run_rounds(strong.clone(), key_id));
+    }
+    // The round may outlast this request's deadline. Prefer its result if it arrives in time,
+    // because only the round knows whether anything was sent.
+    match tokio::time::timeout_at(ctx.deadline + DEADLINE_GRACE, reply_rx).await {
+        Ok(answer) => answer
+            .unwrap_or_else(|_| Err(unknown_outcome(ErrorCode::Stopping, "the node is stopping"))),
+        Err(_) => Err(unknown_outcome(
+            ErrorCode::DeadlinePassed,
+            "timed out waiting for the owners to reach consensus",
+        )),
+    }
+}
+
+/// Completes any unfinished round for a key in the background, if this node may propose. Called
+/// when an owner has promised the ballot `promised` and therefore rejects the newest record, whose
+/// ballot is lower.
+pub(crate) fn complete_unfinished_round(
+    strong: &Arc<StrongCoordinator>,
+    bucket: BucketId,
+    key: Bytes,
+    promised: Ballot,
+) {
+    let Ok(route) = KeyRoute::new(&strong.replica, bucket, key) else { return };
+    if check_can_propose(&strong.replica, &route).is_err() {
+        return;
+    }
+    let ctx = RequestContext {
+        deadline: strong.clock.now() + HOP_TIMEOUT,
+        operation: 0,
+        bucket,
+        traced: TraceHandle::Off,
+    };
+    let task_strong = strong.clone();
+    strong.tasks.spawn_in(route.scope(), async move {
+        task_strong.proposers.raise_ballot(&route.row, promised);
+        drop(decide(&task_strong, &route, None, ctx).await);
+    });
+}
+
+/// Checks that this node may act as the proposer for a key.
+pub(super) fn check_can_propose(replica: &LocalReplica, route: &KeyRoute) -> Result<(), Failure> {
+    fence::require_ownership(replica, route.partition, route.bucket)?;
+    if !owner::may_vote(replica, &route.row) {
+        return Err(owner::unverified_failure(replica, &route.row));
+    }
+    replica.check_change_allowed(true) // Writes that add data were already rejected earlier.
+}
+
+/// Runs rounds for a key until no requests are pending.
+async fn run_rounds(strong: Arc<StrongCoordinator>, key_id: StrongKeyId) {
+    loop {
+        let batch = strong.proposers.next_batch(&key_id.row);
+        if batch.is_empty() {
+            return;
+        }
+        Box::pin(ProposerRound::new(&strong, &key_id, batch).run()).await;
+    }
+}
+
+/// The reason why an attempt failed.
+enum AttemptError {
+    /// Another proposer has a higher ballot, or the ring changed.
+    Retry,
+    Failed(Failure),
+}
+
+impl From<Failure> for AttemptError {
+    fn from(failure: Failure) -> AttemptError {
+        AttemptError::Failed(failure)
+    }
+}
+
+/// A record queued for the local disk, the outcome of each request, and the commit ticket.
+type LocalAccept = (StrongState, Vec<Option<Result<ProposalOutcome, ProposalError>>>, CommitTicket);
+
+/// One Paxos round for a batch of requests.
+struct ProposerRound<'a> {
+    strong: &'a Arc<StrongCoordinator>,
+    key_id: &'a StrongKeyId,
+    batch: Vec<PendingProposal>,
+    started_at: Instant,
+    round_trips: u8,
+    /// True once a record containing these requests was sent or queued for the local disk.
+    is_sent: bool,
+    /// Taken at the beginning of the current attempt.
+    fence: FenceMark,
+}
+
+impl<'a> ProposerRound<'a> {
+    fn new(
+        strong: &'a Arc<StrongCoordinator>,
+        key_id: &'a StrongKeyId,
+        batch: Vec<PendingProposal>,
+    ) -> Self {
+        let started_at = strong.clock.now();
+        let fence = strong.cluster.restart_fence.mark();
+        ProposerRound { strong, key_id, batch, started_at, round_trips: 0, is_sent: false, fence }
+    }
+
+    async fn run(mut self) {
+        let mut backoff = INITIAL_BACKOFF;
+        loop {
+            let outcome = self.attempt().await;
+            let now = self.strong.clock.now();
+            match outcome {
+                Ok((outcomes, decided)) => {
+                    for (pending, request_outcome) in self.batch.into_iter().zip(outcomes) {
+                        let _ = pending.reply_tx.send(Ok(RoundDecision {
+                            outcome: request_outcome,
+                            ..decided.clone()
+                        }));
+                    }
+                    return;
+                }
+                Err(AttemptError::Failed(failure)) => {
+                    let failure = self.with_effect(failure);
+                    for pending in self.batch {
+                        let _ = pending.reply_tx.send(Err(failure.clone()));
+                    }
+                    return;
+                }
+                Err(AttemptError::Retry) => {}
+            }
+            // Vary the delay by node ID so that competing proposers do not retry at the same time.
+            let delay = backoff * (2 + self.strong.cluster.id.0 % 3) / 2;
+            self.fail_expired(now + delay);
+            if self.batch.is_empty() {
+                return;
+            }
+            tokio::time::sleep(delay).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+        }
+    }
+
+    /// Fails the requests whose deadline is at or before `at`.
+    fn fail_expired(&mut self, at: Instant) {
+        let detail = "timed out: competing proposers kept preempting this one, or the ring changed \
+                 during the request";
+        let failure = self.with_effect(Failure::refused(ErrorCode::DeadlinePassed, detail));
+        for pending in self.batch.extract_if(.., |pending| pending.ctx.deadline <= at) {
+            let _ = pending.reply_tx.send(Err(failure.clone()));
+        }
+    }
+
+    /// Sets the failure's effect to unknown if a record was already sent.
+    fn with_effect(&self, failure: Failure) -> Failure {
+        match self.is_sent && !mutation::is_on(Mutation::RefusedIsNotApplied) {
+            true => Failure { effect: WriteEffect::Unknown, ..failure },
+            false => failure,
+        }
+    }
+
+    /// Returns the request context for this round's messages. Only a batch of one request is
+    /// traced.
+    fn request_context(&self) -> RequestContext {
+        let first = self.batch[0].ctx;
+        let latest = self.batch.iter().map(|pending| pending.ctx.deadline).max();
+        let traced = if self.batch.len() == 1 { first.traced } else { TraceHandle::Off };
+        let limit = self.strong.clock.now() + HOP_TIMEOUT;
+        RequestContext { deadline: latest.unwrap_or(first.deadline).min(limit), traced, ..first }
+    }
+
+    /// Runs one attempt, from planning until a majority has accepted. Returns the outcome of each
+    /// request and the result fields that they share.
+    async fn attempt(
+        &mut self,
+    ) -> Result<(Vec<Option<Result<ProposalOutcome, ProposalError>>>, RoundDecision), AttemptError>
+    {
+        let (strong, key_id) = (self.strong, self.key_id);
+        self.fence = strong.cluster.restart_fence.mark();
+        let route = KeyRoute::new(&strong.replica, key_id.bucket, key_id.key.clone())?;
+        check_can_propose(&strong.replica, &route)?;
+        let partition_epoch = route.view.last_changed(route.partition);
+        let (ctx, was_sent) = (self.request_context(), self.is_sent);
+        let mut reports = ReplicaReports::new(&route, self.started_at);
+        self.check_majority_available(&route, &mut reports)?;
+        let (summary, local) = owner::load_for_voting(&strong.replica, &key_id.row)?;
+        let refused_by = strong.proposers.with(&key_id.row, |key| key.refused_by);
+        let refused_by = refused_by.max(strong.replica.paxos.promised_by_peers(partition_epoch));
+        let (ballot, base, local) = match Proposer::plan(
+            &local,
+            refused_by,
+            partition_epoch,
+            strong.cluster.id,
+            strong.replica.lifecycle.start_id(),
+        ) {
+            // No other task has run since the local record was read.
+            ProposalPlan::SkipPrepare(ballot) => {
+                (ballot, local.record().clone(), Some((summary, local)))
+            }
+            ProposalPlan::Prepare(ballot) if mutation::is_on(Mutation::NoPrepare) => {
+                drop(owner::promise(&strong.replica, &key_id.row, ballot)?);
+                (ballot, local.record().clone(), None)
+            }
+            ProposalPlan::Prepare(ballot) => {
+                (ballot, self.prepare(&route, &local, ballot, ctx, &mut reports).await?, None)
+            }
+        };
+        let (record, outcomes, ticket) =
+            self.accept_locally(&route, partition_epoch, ballot, &base, local)?;
+        strong.traces.record(ctx, TraceEvent::Queued);
+        self.round_trips += 1;
+        let state = Bytes::from(record.0.encode());
+        let accept = |_: NodeId| {
+            Request::Replicate(ReplicateRequest::durable(key_id.key.clone(), state.clone()))
+        };
+        let mut votes = PendingVotes::broadcast(strong, &route, ctx, &mut reports, accept);
+        let me = strong.cluster.id;
+        votes.responses.push(Box::pin(async move {
+            let is_durable = ticket.done().await.is_ok();
+            (
+                me,
+                if is_durable {
+                    OwnerVote::Accepted
+                } else {
+                    OwnerVote::Refused(ReplicaOutcome::Refused)
+                },
+            )
+        }));
+        let (mut majority, mut has_voted) = (votes.majority, false);
+        let is_early = mutation::is_on(Mutation::EarlyNotMet)
+            && matches!(outcomes[..], [Some(Ok(ProposalOutcome::NotMet { .. }))]);
+        while majority.verdict() == MajorityVerdict::Pending && !is_early {
+            let (owner, vote) =
+                self.next_vote(&mut votes.responses, &route, ctx, &mut reports).await?;
+            has_voted |= owner == me;
+            match vote {
+                OwnerVote::Accepted => majority.agree(owner),
+                OwnerVote::Promised(_) | OwnerVote::Copied(_) | OwnerVote::Refused(_) => {
+                    majority.refuse(owner)
+                }
+            };
+        }
+        if majority.verdict() == MajorityVerdict::Failed {
+            return Err(self.majority_error(&reports));
+        }
+        if !has_voted {
+            // The other owners were faster than the local disk.
+            reports.update(me, ReplicaOutcome::Pending, strong.clock.now());
+        }
+        strong.traces.record(ctx, TraceEvent::Decided);
+        let agreement = ConsensusResult {
+            revision: record.revision(),
+            previous_revision: None,
+            sum: None,
+            ballot,
+            round_trips: self.round_trips,
+        };
+        let receipt = receipt(&strong.cluster, &route, reports, agreement);
+        drain_votes(votes.responses, &strong.cluster, &route, ctx);
+        Ok((outcomes, RoundDecision { outcome: None, was_sent, receipt }))
+    }
+
+    /// Fails immediately, with no effect, if too few owners are up to form a majority.
+    fn check_majority_available(
+        &self,
+        route: &KeyRoute,
+        reports: &mut ReplicaReports,
+    ) -> Result<(), AttemptError> {
+        let owners = route.owners(route.bucket_n());
+        let mut majority = super::majority(owners);
+        let now = self.strong.clock.now();
+        for owner in owners.all() {
+            if owner != self.strong.cluster.id
+                && self.strong.cluster.failure_detector.is_down(owner)
+            {
+                majority.refuse(owner);
+                reports.update(owner, ReplicaOutcome::Down, now);
+            }
+        }
+        match majority.verdict() {
+            MajorityVerdict::Failed => Err(AttemptError::Failed(no_majority(reports))),
+            MajorityVerdict::Reached | MajorityVerdict::Pending => Ok(()),
+        }
+    }
+
+    /// Runs the prepare phase: collects promises for `ballot` from a majority and returns the
+    /// newest record among them.
+    async fn prepare(
+        &mut self,
+        route: &KeyRoute,
+        local: &Acceptor<StrongState>,
+        ballot: Ballot,
+        ctx: RequestContext,
+        reports: &mut ReplicaReports,
+    ) -> Result<StrongState, AttemptError> {
+        let (strong, key_id) = (self.strong, self.key_id);
+        let local = local.record().clone();
+        let ticket = match owner::promise(&strong.replica, &key_id.row, ballot)? {
+            Ok(ticket) => ticket,
+            Err(promised) => {
+                strong.proposers.outbid(&key_id.row, promised);
+                return Err(AttemptError::Retry);
+            }
+        };
+        self.round_trips += 1;
+        let local_digest = local.0.digest().0;
+        let fetch = |_: NodeId| {
+            Request::Fetch(FetchRequest {
+                key: key_id.key.clone(),
+                durable: true,
+                hints: false,
+                bytes_max: 0,
+                known_digest: Some(local_digest),
+                ballot: Some(ballot),
+            })
+        };
+        let mut votes = PendingVotes::broadcast(strong, route, ctx, reports, fetch);
+        let (me, local_record) = (strong.cluster.id, local.clone());
+        votes.responses.push(Box::pin(async move {
+            let is_durable = ticket.done().await.is_ok();
+            (
+                me,
+                if is_durable {
+                    OwnerVote::Promised(Some(local_record))
+                } else {
+                    OwnerVote::Refused(ReplicaOutcome::Refused)
+                },
+            )
+        }));
+        let mut promises = Promises::new(votes.majority, local.clone());
+        while promises.verdict() == MajorityVerdict::Pending {
+            match self.next_vote(&mut votes.responses, route, ctx, reports).await? {
+                (owner, OwnerVote::Promised(record) | OwnerVote::Copied(record)) => {
+                    promises.promised(owner, record.as_ref().unwrap_or(&local))
+                }
+                (owner, OwnerVote::Accepted | OwnerVote::Refused(_)) => promises.refused(owner),
+            };
+        }
+        match promises.verdict() {
+            MajorityVerdict::Failed => Err(self.majority_error(reports)),
+            MajorityVerdict::Reached | MajorityVerdict::Pending => Ok(promises.base().clone()),
+        }
+    }
+
+    /// Builds the next record and accepts it locally. This is a critical section: there is no await
+    /// between checking the local promise and queueing the record.
+    fn accept_locally(
+        &mut self,
+        route: &KeyRoute,
+        partition_epoch: Epoch,
+        ballot: Ballot,
+        base: &StrongState,
+        local: Option<(Option<RecordSummary>, Acceptor<StrongState>)>,
+    ) -> Result<LocalAccept, AttemptError> {
+        let (strong, row) = (self.strong, &self.key_id.row);
+        if strong.cluster.view().last_changed(route.partition) != partition_epoch {
+            return Err(AttemptError::Retry);
+        }
+        check_can_propose(&strong.replica, route)?;
+        let (summary, mut local) = match local {
+            Some(local) => local,
+            None => owner::load_for_voting(&strong.replica, row)?,
+        };
+        if local.promised() != ballot && !mutation::is_on(Mutation::IgnoreOwnPromise) {
+            return Err(AttemptError::Retry);
+        }
+        let base = base.record()?;
+        let min_revision = min_revision::for_key(&strong.replica, route)?;
+        let log_min_revision =
+            if mutation::is_on(Mutation::ReuseLogOffsets) { 0 } else { min_revision };
+        let proposals = self.batch.iter().filter_map(|pending| pending.proposal.clone());
+        let proposals: Vec<ProposalRequest> = proposals
+            .map(|proposal| ProposalRequest {
+                condition: proposal.condition.with_min_revision(log_min_revision),
+                ..proposal
+            })
+            .collect();
+        let highest_step = strong.replica.paxos.highest_step().max(min_revision);
+        let (record, results) = strong
+            .proposers
+            .with(row, |key| key.proposer.next(ballot, &base, &proposals, highest_step));
+        strong.replica.paxos.observe_step(record.stamp.step);
+        let encoded = StrongState::from_record(&record);
+        let accepted = owner::accept_own(&strong.replica, row, summary, &mut local, &encoded);
+        let ticket = match accepted {
+            Ok(ticket) => ticket,
+            Err(failure) => {
+                // The proposer's state refers to a record that was not stored.
+                strong.proposers.with(row, |key| key.proposer = Proposer::default());
+                return Err(AttemptError::Failed(failure));
+            }
+        };
+        if base.intent().is_some() && record.intent().is_none() {
+            strong.proposers.with(row, |key| key.unlocked.notify_waiters());
+        }
+        self.is_sent = true;
+        let mut results = results.into_iter();
+        let outcomes = self.batch.iter().map(|pending| match pending.proposal {
+            Some(_) => results.next(),
+            None => None,
+        });
+        Ok((encoded, outcomes.collect(), ticket))
+    }
+
+    /// Waits for the next vote from an owner.
+    async fn next_vote(
+        &self,
+        steps: &mut FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
+        route: &KeyRoute,
+        ctx: RequestContext,
+        reports: &mut ReplicaReports,
+    ) -> Result<(NodeId, OwnerVote), AttemptError> {
+        let next = tokio::time::timeout_at(ctx.deadline, steps.next()).await;
+        let cluster = &self.strong.cluster;
+        if route.is_stale(cluster) || cluster.restart_fence.has_moved(self.fence) {
+            return Err(AttemptError::Retry);
+        }
+        let Ok(Some((owner, vote))) = next else {
+            let detail = format!(
+                "timed out waiting for a majority of the owners ({})",
+                reports.describe_failures()
+            );
+            return Err(AttemptError::Failed(Failure::refused(ErrorCode::DeadlinePassed, detail)));
+        };
+        let outcome = match &vote {
+            OwnerVote::Accepted | OwnerVote::Promised(_) | OwnerVote::Copied(_) => {
+                ReplicaOutcome::Durable
+            }
+            OwnerVote::Refused(outcome) => *outcome,
+        };
+        reports.update(owner, outcome, self.strong.clock.now());
+        Ok((owner, vote))
+    }
+
+    /// Returns the error for an attempt that missed its majority. The attempt is retried if the
+    /// cause is a higher ballot.
+    fn majority_error(&self, reports: &ReplicaReports) -> AttemptError {
+        let is_outbid = reports.lines.iter().any(|line| line.outcome == ReplicaOutcome::Refused);
+        if is_outbid { AttemptError::Retry } else { AttemptError::Failed(no_majority(reports)) }
+    }
+}
+
+/// An owner's response to a prepare, accept or read request.
+pub(super) enum OwnerVote {
+    /// The owner has promised and stores this record. `None` means the same record as the proposer.
+    Promised(Option<StrongState>),
+    /// Like `Promised`, but the owner copied the record during recovery and has not accepted it.
+    Copied(Option<StrongState>),
+    Accepted,
+    Refused(ReplicaOutcome),
+}
+
+/// The outstanding votes for a request that was sent to all other owners.
+struct PendingVotes {
+    majority: Majority,
+    responses: FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
+}
+
+impl PendingVotes {
+    fn broadcast(
+        strong: &Arc<StrongCoordinator>,
+        route: &KeyRoute,
+        ctx: RequestContext,
+        reports: &mut ReplicaReports,
+        make_request: impl Fn(NodeId) -> Request,
+    ) -> PendingVotes {
+        let owners = route.owners(route.bucket_n());
+        let mut majority = super::majority(owners);
+        let (responses, now) = (FuturesUnordered::new(), strong.clock.now());
+        for owner in owners.all().into_iter().filter(|owner| *owner != strong.cluster.id) {
+            if strong.cluster.failure_detector.is_down(owner) {
+                majority.refuse(owner);
+                continue;
+            }
+            reports.update(owner, ReplicaOutcome::Pending, now);
+            strong.traces.record_with_peer(ctx, TraceEvent::Sent, owner);
+            responses.push(request_vote(strong, owner, route, make_request(owner), ctx));
+        }
+        PendingVotes { majority, responses }
+    }
+}
+
+/// Collects the remaining votes in the background after a majority has responded. If an owner has
+/// promised a higher ballot, the next ballot will exceed it.
+fn drain_votes(
+    mut responses: FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
+    cluster: &Cluster,
+    route: &KeyRoute,
+    ctx: RequestContext,
+) {
+    if !responses.is_empty() {
+        let drain = async move { while responses.next().await.is_some() {} };
+        cluster.tasks.spawn_in(route.scope(), async move {
+            drop(tokio::time::timeout_at(ctx.deadline, drain).await)
+        });
+    }
+}
+
+/// Sends a request to an owner, converts its reply to a vote and updates the failure detector.
+pub(super) fn request_vote(
+    strong: &Arc<StrongCoordinator>,
+    to: NodeId,
+    route: &KeyRoute,
+    request: Request,
+    ctx: RequestContext,
+) -> BoxFuture<(NodeId, OwnerVote)> {
+    let (strong, row, bucket) = (strong.clone(), route.row.clone(), route.bucket);
+    let (envelope, planned_epoch) = (route.envelope(&strong.cluster, ctx), route.epoch());
+    let call = strong.cluster.call_batched(to, envelope, request);
+    Box::pin(async move {
+        let answer = call.await;
+        strong.cluster.failure_detector.record_result(to, &answer);
+        let outbid = |promised| {
+            strong.proposers.outbid(&row, promised);
+            OwnerVote::Refused(ReplicaOutcome::Refused)
+        };
+        let vote = match answer {
+            Ok((_, Reply::Replicated(replicated))) => {
+                strong.cluster.restart_fence.observe(to, replicated.fence);
+                strong.traces.merge_remote(ctx, replicated.trace);
+                match replicated.promised {
+                    Some(promised) => outbid(promised),
+                    None if replicated.may_be_outdated => {
+                        OwnerVote::Refused(ReplicaOutcome::Unverified)
+                    }
+                    None => OwnerVote::Accepted,
+                }
+            }
+            Ok((_, Reply::Fetched(found))) => {
+                strong.cluster.restart_fence.observe(to, found.fence);
+                strong.traces.merge_remote(ctx, found.trace);
+                let make_vote = if found.copied { OwnerVote::Copied } else { OwnerVote::Promised };
+                match (found.promised, found.recovery_status) {
+                    (Some(promised), _) => outbid(promised),
+                    (None, RecoveryStatus::Verified) if found.digest_matches => make_vote(None),
+                    (None, RecoveryStatus::Verified) if !found.exists => {
+                        OwnerVote::Promised(Some(StrongState::empty()))
+                    }
+                    (None, RecoveryStatus::Verified) => {
+                        match strong.replica.decode_state(bucket, &found.state) {
+                            Some(state) => make_vote(Some(StrongState(state))),
+                            None => OwnerVote::Refused(ReplicaOutcome::Corrupt),
+                        }
+                    }
+                    (None, RecoveryStatus::Corrupt) => OwnerVote::Refused(ReplicaOutcome::Corrupt),
+                    (None, _) => OwnerVote::Refused(ReplicaOutcome::Unverified),
+                }
+            }
+            Ok((epoch, Reply::Failed(failure))) => {
+                if failure.code == ErrorCode::StaleView && epoch > planned_epoch {
+                    fence::catch_up(&strong.cluster, to, epoch, ctx.deadline).await;
+                }
+                OwnerVote::Refused(match failure.code {
+                    ErrorCode::Corrupt if failure.retry_after_ms == 0 => ReplicaOutcome::Corrupt,
+                    ErrorCode::Corrupt => ReplicaOutcome::Unverified,
+                    ErrorCode::Starting | ErrorCode::Stopping => ReplicaOutcome::Down,
+                    _ => ReplicaOutcome::Refused,
+                })
+            }
+            Ok(_) => OwnerVote::Refused(ReplicaOutcome::Corrupt),
+            Err(_) => OwnerVote::Refused(ReplicaOutcome::Down),
+        };
+        strong.traces.record_with_peer(
+            ctx,
+            if matches!(vote, OwnerVote::Refused(_)) {
+                TraceEvent::Refused
+            } else {
+                TraceEvent::Answered
+            },
+            to,
+        );
+        (to, vote)
+    })
+}
+
+/// Builds the receipt that is returned to the client.
+pub(super) fn receipt(
+    cluster: &Cluster,
+    route: &KeyRoute,
+    reports: ReplicaReports,
+    agreement: ConsensusResult,
+) -> Receipt {
+    let n = route.bucket_n();
+    let needed = n / 2 + 1;
+    Receipt {
+        epoch: route.epoch(),
+        coordinator: cluster.id.0,
+        n,
+        needed,
+        owners_needed: needed,
+        durable_needed: needed,
+        replicas: reports.lines,
+        hinted: Vec::new(),
+        unhinted: Vec::new(),
+        repaired: Vec::new(),
+        trace: None,
+        consensus: Some(Box::new(agreement)),
+    }
+}
+
+/// Returns the failure for a write that cannot reach a majority of the owners.
+fn no_majority(reports: &ReplicaReports) -> Failure {
+    let owners = reports.lines.len();
+    let detail = format!(
+        "a write to a strong key needs a majority of its {owners} owners, but too many are \
+             unavailable ({}); restart or replace them (see `atoll status`)",
+        reports.describe_failures()
+    );
+    Failure::refused(ErrorCode::WriteQuorumNotMet, detail)
+}
+
+fn unknown_outcome(code: ErrorCode, reason: &str) -> Failure {
+    Failure { effect: WriteEffect::Unknown, ..Failure::refused(code, reason) }
+}

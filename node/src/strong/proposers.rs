@@ -1,0 +1,172 @@
+//! Per-key proposer state: the pending requests and the in-memory state that is not part of the
+//! record.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use atoll_paxos::{Ballot, ChangeRequest as ProposalRequest, DedupLimits, Proposer};
+use atoll_wire::Failure;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use super::proposer::RoundDecision;
+use crate::request::RequestContext;
+
+/// The maximum number of requests in one round. It equals the number of operations that a record
+/// remembers, so any proposer that retries the round finds all of them there.
+const MAX_BATCH_SIZE: usize = DedupLimits::IN_RECORD;
+
+/// The maximum total number of operations remembered for idle keys.
+const IDLE_OPERATIONS_MAX: usize = 64 << 10;
+
+/// The state of all keys for which this node is the proposer.
+#[derive(Default)]
+pub(crate) struct Proposers(Mutex<ProposerTable>);
+
+#[derive(Default)]
+struct ProposerTable {
+    /// Never iterated, because the order would differ from run to run.
+    keys: HashMap<Bytes, Box<ProposerKeyState>>,
+    /// Keys with no round in progress, ordered by when they became idle, oldest first.
+    idle: BTreeMap<u64, Bytes>,
+    idle_operations: usize,
+    idle_sequence: u64,
+    /// Keys that are locked by a transaction and are monitored in case it stalls.
+    monitored: BTreeSet<Bytes>,
+}
+
+/// The in-memory proposer state of one key.
+#[derive(Default)]
+pub(super) struct ProposerKeyState {
+    pub(super) proposer: Proposer,
+    /// The highest ballot for which an owner has rejected this proposer.
+    pub(super) refused_by: Ballot,
+    /// Notifies waiters when a transaction releases the key.
+    pub(super) unlocked: Arc<Notify>,
+    pending: Vec<PendingProposal>,
+    /// True while a round is in progress.
+    is_busy: bool,
+    /// For an idle key: its position in [`ProposerTable::idle`] and the number of operations it
+    /// remembers.
+    idle: Option<(u64, usize)>,
+}
+
+/// A request that is waiting for a round.
+pub(super) struct PendingProposal {
+    /// `None` only completes any unfinished round.
+    pub(super) proposal: Option<ProposalRequest>,
+    pub(super) ctx: RequestContext,
+    pub(super) reply_tx: oneshot::Sender<Result<RoundDecision, Failure>>,
+}
+
+impl Proposers {
+    /// Queues a request. Returns true if the key was idle, in which case the caller must start
+    /// running rounds.
+    pub(super) fn enqueue(&self, row: &Bytes, request: PendingProposal) -> bool {
+        let mut state = self.0.lock();
+        let key = state.keys.entry(row.clone()).or_default();
+        key.pending.push(request);
+        let was_idle = !std::mem::replace(&mut key.is_busy, true);
+        if let Some((since, operations)) = key.idle.take() {
+            state.idle.remove(&since);
+            state.idle_operations -= operations;
+        }
+        was_idle
+    }
+
+    /// Takes the batch for the next round. If no requests are pending, marks the key idle and
+    /// returns an empty batch.
+    pub(super) fn next_batch(&self, row: &Bytes) -> Vec<PendingProposal> {
+        let mut state = self.0.lock();
+        let Some(key) = state.keys.get_mut(row) else { return Vec::new() };
+        if key.pending.is_empty() {
+            state.mark_idle(row);
+            return Vec::new();
+        }
+        let remaining = key.pending.split_off(key.pending.len().min(MAX_BATCH_SIZE));
+        std::mem::replace(&mut key.pending, remaining)
+    }
+
+    /// Calls `access` with the state of a key that has a round in progress.
+    pub(super) fn with<T>(
+        &self,
+        row: &Bytes,
+        access: impl FnOnce(&mut ProposerKeyState) -> T,
+    ) -> T {
+        access(
+            self.0
+                .lock()
+                .keys
+                .get_mut(row)
+                .expect("a key with a round in progress has proposer state"),
+        )
+    }
+
+    /// Records that an owner has promised a higher ballot. If this node is the key's proposer, its
+    /// next ballot will exceed it.
+    pub(super) fn outbid(&self, row: &Bytes, promised: Ballot) {
+        if let Some(key) = self.0.lock().keys.get_mut(row) {
+            key.refused_by = key.refused_by.max(promised);
+        }
+    }
+
+    /// Returns the notification that fires when a transaction releases the key. It never fires if
+    /// the key's state is evicted first.
+    pub(super) fn unlock_notification(&self, row: &Bytes) -> Arc<Notify> {
+        self.0.lock().keys.get(row).map_or_else(Arc::default, |key| key.unlocked.clone())
+    }
+
+    /// Records that all keys of a transaction have learned of its commit at this anchor.
+    pub(super) fn mark_finished(&self, row: &Bytes, transaction: u128) {
+        if let Some(key) = self.0.lock().keys.get_mut(row) {
+            key.proposer.finished(transaction);
+        }
+    }
+
+    /// Returns true if the key's next record may drop this transaction.
+    pub(super) fn has_finished(&self, row: &Bytes, transaction: u128) -> bool {
+        self.0.lock().keys.get(row).is_some_and(|key| key.proposer.has_finished(transaction))
+    }
+
+    /// Starts monitoring a key that is locked by a transaction. Returns false if another task
+    /// already does.
+    pub(super) fn start_monitoring(&self, row: &Bytes) -> bool {
+        self.0.lock().monitored.insert(row.clone())
+    }
+
+    pub(super) fn stop_monitoring(&self, row: &Bytes) {
+        self.0.lock().monitored.remove(row);
+    }
+
+    /// Like `outbid`, but also creates the state if this node has never been the key's proposer.
+    pub(super) fn raise_ballot(&self, row: &Bytes, promised: Ballot) {
+        let mut state = self.0.lock();
+        if !state.keys.contains_key(row) {
+            state.mark_idle(row);
+        }
+        drop(state);
+        self.outbid(row, promised);
+    }
+}
+
+impl ProposerTable {
+    /// Marks a key as idle. Evicts the longest-idle keys if idle keys together remember too many
+    /// operations.
+    fn mark_idle(&mut self, row: &Bytes) {
+        self.idle_sequence += 1;
+        let key = self.keys.entry(row.clone()).or_default();
+        let operations = 1 + key.proposer.remembered_count();
+        (key.is_busy, key.idle) = (false, Some((self.idle_sequence, operations)));
+        self.idle.insert(self.idle_sequence, row.clone());
+        self.idle_operations += operations;
+        while self.idle_operations > IDLE_OPERATIONS_MAX
+            && let Some((_, row)) = self.idle.pop_first()
+            && let Some((_, operations)) = self.keys.remove(&row).and_then(|key| key.idle)
+        {
+            self.idle_operations -= operations;
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Messages for tombstone garbage collection (GC) and for querying the residual records of deleted
+//! data.
+
+use std::collections::BTreeMap;
+
+use atoll_antientropy::GcWatermark;
+use atoll_ring::Partition;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{limits::SHARDS_MAX, parts};
+
+/// The keys that share a GC watermark: those of one partition in buckets with the same N. They have
+/// the same owners.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Shard {
+    /// The partition.
+    pub partition: Partition,
+    /// The N of the buckets.
+    pub copies: u8,
+}
+
+/// GC watermarks by shard. If only the set of shards matters, the values are [`GcWatermark::NONE`].
+pub type ShardWatermarks = BTreeMap<Shard, GcWatermark>;
+
+/// A request for one step of a GC round, or a query for watermarks. All steps are idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GcRequest {
+    /// The step to perform.
+    pub step: GcStep,
+    /// The round number. A leader never reuses one.
+    pub round: u64,
+    /// The first and last partition covered by the request.
+    pub partitions: (u16, u16),
+    /// A human-readable reason why the leader's last round was blocked; empty if it was not.
+    pub blocked_reason: String,
+    /// Tail: see [`encode_watermarks`].
+    #[serde(skip)]
+    pub watermarks: Bytes,
+}
+
+/// The step that a member performs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GcStep {
+    /// Return the current watermarks.
+    Watermarks,
+    /// Return the watermarks that are needed to purge the local tombstones.
+    Propose,
+    /// Reject further changes below these watermarks, and return the shards for which the node
+    /// holds no data on behalf of other nodes.
+    Fence,
+    /// Compare these shards with their other owners, and return those for which the node has all of
+    /// their data.
+    Compare,
+    /// Raise the watermarks of these shards as proposed.
+    Raise,
+}
+
+/// The reply to a [`GcRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GcReply {
+    /// True if the comparison is still in progress and the request must be repeated.
+    pub pending: bool,
+    /// A value that changes whenever the node may have lost a record: on each start, new
+    /// incarnation and detected corruption.
+    pub continuity: u64,
+    /// A human-readable reason why shards are missing from the reply; empty if none are.
+    pub blocked_reason: String,
+    /// Tail: see [`encode_watermarks`].
+    #[serde(skip)]
+    pub watermarks: Bytes,
+}
+
+/// Encodes each shard and its watermark as one part, in ascending order.
+pub fn encode_watermarks(watermarks: &ShardWatermarks) -> Bytes {
+    let append = |out, row| parts::write(&row, out).expect("serializing to memory cannot fail");
+    watermarks.iter().fold(Vec::new(), append).into()
+}
+
+/// Decodes the output of [`encode_watermarks`]. Returns `None` if it is malformed or has more than
+/// [`SHARDS_MAX`] shards.
+pub fn decode_watermarks(tail: &Bytes) -> Option<ShardWatermarks> {
+    let (mut remaining, mut watermarks) = (tail.clone(), ShardWatermarks::new());
+    while !remaining.is_empty() {
+        let (shard, watermark): (Shard, GcWatermark) = parts::take(&mut remaining)?;
+        let is_next = watermarks.last_key_value().is_none_or(|(last, _)| *last < shard);
+        if !is_next || watermarks.len() == SHARDS_MAX {
+            return None;
+        }
+        watermarks.insert(shard, watermark);
+    }
+    Some(watermarks)
+}
+
+/// Queries a node for the rows of one key, or for counts of deleted data, in the envelope's bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResidualQuery {
+    /// The key; empty selects the entire bucket.
+    pub key: Bytes,
+}
+
+/// The residual records on one node. A bucket query fills in the counts, and a key query fills in
+/// the last two fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResidualReport {
+    /// Tombstones awaiting garbage collection.
+    pub tombstones: u64,
+    /// Tombstones that stay until the bucket is dropped.
+    pub permanent_tombstones: u64,
+    /// Keys whose value has expired but is not yet deleted. The node counts only a bounded number
+    /// of rows.
+    pub expired: u64,
+    /// True if counting stopped at the bound, so there may be more expired keys.
+    pub more_expired: bool,
+    /// The kind and size in bytes of each row of the key.
+    pub rows: Vec<(RowKind, u64)>,
+    /// The GC watermark that applies to the key.
+    pub watermark: GcWatermark,
+}
+
+/// The kind of a stored row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RowKind {
+    /// A record with a value.
+    Value,
+    /// A record with a value that has expired.
+    Expired,
+    /// A tombstone awaiting garbage collection.
+    Tombstone,
+    /// A tombstone that is never collected.
+    PermanentTombstone,
+    /// A hint for the given node.
+    Hint(u32),
+    /// A corrupt record or hint.
+    Damaged,
+}

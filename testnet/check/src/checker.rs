@@ -1,0 +1,121 @@
+//! The history checker: collects events and then runs all checks.
+
+use std::{collections::BTreeSet, io::BufRead};
+
+use crate::{
+    checks,
+    file::{self, HistoryLineError},
+    history::HistoryEvent,
+    history_index::{HistoryIndex, InvalidHistory},
+    verdict::{CheckResult, CheckStats, Findings, Property},
+};
+
+/// Checks a history for violations of Atoll's guarantees.
+///
+/// It keeps the entire history in memory: about 200 bytes per operation and 20 per returned value.
+#[derive(Default)]
+pub struct Checker {
+    history: HistoryIndex,
+    forced: BTreeSet<Property>,
+}
+
+impl Checker {
+    /// Creates a checker for the general guarantees, plus the session guarantees for clients that
+    /// use a session.
+    pub fn new() -> Self {
+        Checker::default()
+    }
+
+    /// Also checks a session guarantee for clients without a session. `property` must be one of
+    /// [`Property::SESSION_GUARANTEES`].
+    #[must_use]
+    pub fn also_check(mut self, property: Property) -> Self {
+        self.forced.insert(property);
+        self
+    }
+
+    /// Records the next event. An error indicates a bug in the *recorder*, and makes further
+    /// checking meaningless.
+    pub fn observe(&mut self, event: &HistoryEvent) -> Result<(), InvalidHistory> {
+        self.history.observe(event)
+    }
+
+    /// Records all events of a file. Stops at the first invalid line and reports its number.
+    pub fn observe_file(&mut self, lines: impl BufRead) -> Result<(), HistoryLineError> {
+        for event in file::numbered(lines) {
+            let (line, event) = event?;
+            self.observe(&event).map_err(|reason| HistoryLineError::Invalid { line, reason })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the register keys, in order of first appearance.
+    pub fn keys(&self) -> &[String] {
+        &self.history.keys
+    }
+
+    /// Returns the keys of other CRDT kinds, prefixed with their buckets and sorted.
+    pub fn crdt_keys(&self) -> impl Iterator<Item = &str> {
+        self.history.kinds.keys().into_iter()
+    }
+
+    /// Returns true once the `converged` event has been recorded. Only the final state may follow
+    /// it.
+    pub fn has_final_state(&self) -> bool {
+        self.history.has_final_state()
+    }
+
+    /// Runs all checks on the events so far. More events may be recorded afterwards; each call
+    /// starts from scratch.
+    pub fn verdict(&self) -> CheckResult {
+        let (history, mut findings) = (&self.history, Findings::default());
+        checks::phantom::check(history, &mut findings);
+        checks::errors::check(history, &mut findings);
+        checks::dots::check(history, &mut findings);
+        checks::receipts::check(history, &mut findings);
+        checks::reads::check(history, &mut findings);
+        checks::resurrection::check_siblings(history, &mut findings);
+        if history.has_final_state() {
+            checks::lost::check(history, &mut findings);
+            checks::events::check(history, &mut findings);
+            checks::resurrection::check(history, &mut findings);
+            checks::convergence::check(history, &mut findings);
+        }
+        checks::kinds::check(history, &mut findings);
+        checks::strong::check(history, &mut findings);
+        for property in Property::SESSION_GUARANTEES {
+            let for_all_clients = self.forced.contains(&property);
+            if !for_all_clients && history.in_session.is_empty() {
+                continue;
+            }
+            let is_guaranteed =
+                |session: u32| for_all_clients || history.in_session.contains(&session);
+            match property {
+                Property::ReadYourWrites => {
+                    checks::sessions::check_read_your_writes(history, is_guaranteed, &mut findings)
+                }
+                Property::MonotonicReads => {
+                    checks::sessions::check_monotonic_reads(history, is_guaranteed, &mut findings);
+                }
+                Property::MonotonicWrites => {
+                    checks::sessions::check_monotonic_writes(history, is_guaranteed, &mut findings)
+                }
+                _ => checks::sessions::check_writes_follow_reads(
+                    history,
+                    is_guaranteed,
+                    &mut findings,
+                ),
+            }
+        }
+        let Findings { violations, violation_counts, guaranteed_reads, steps } = findings;
+        let stats = CheckStats { guaranteed_reads, steps, ..history.stats() };
+        let faults = history.faults.clone();
+        CheckResult {
+            has_final_state: history.has_final_state(),
+            violations,
+            violation_counts,
+            stats,
+            faults,
+        }
+    }
+}

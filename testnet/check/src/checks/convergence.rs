@@ -1,0 +1,96 @@
+//! Checks convergence: in the final state, all owners of a key have readable records with the same
+//! values and context, no other node stores the key, and no hints remain.
+//!
+//! An owner without a record is listed with an empty state, so it differs from owners that have
+//! one.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    checks::events::merged_context,
+    history::{HistoryDot, RegisterReplica, ValueId},
+    history_index::HistoryIndex,
+    verdict::{Findings, Property},
+};
+
+pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+    for (node, count) in history.hints.iter().filter(|(_, count)| **count > 0) {
+        let description = || format!("node {node} still has {count} hints");
+        findings.add(Property::Convergence, None, &[], description);
+    }
+    for (key, replicas) in &history.replicas {
+        check_key(Some(history.keys[*key].as_str()), replicas, findings);
+    }
+    let mut missing = BTreeSet::new();
+    for write in history.entries.iter().filter(|entry| entry.is_certain()) {
+        findings.step();
+        let is_stored = history
+            .replicas
+            .get(&write.key)
+            .is_some_and(|replicas| replicas.iter().any(|h| h.owner));
+        if !is_stored && missing.insert(write.key) {
+            findings.add(Property::Convergence, history.key_of(write), &[write.op], || {
+                "the write took effect, but no owner has a record of the key".to_owned()
+            });
+        }
+    }
+}
+
+fn check_key(name: Option<&str>, replicas: &[RegisterReplica], findings: &mut Findings) {
+    let mut first: Option<(u32, SortedReplica)> = None;
+    for record in replicas {
+        findings.step();
+        let node = record.node;
+        let mut report =
+            |message: String| findings.add(Property::Convergence, name, &[], || message);
+        if !record.owner {
+            report(format!("node {node} stores the key but is not an owner"));
+            continue;
+        }
+        if !record.readable {
+            report(format!("node {node} cannot read its record"));
+            continue;
+        }
+        let state = SortedReplica::new(record);
+        match &first {
+            None => first = Some((node, state)),
+            Some((other, first)) if state != *first => {
+                let (current_values, first_values) = (state.values(), first.values());
+                report(if current_values == first_values {
+                    format!("nodes {other} and {node} have different contexts")
+                } else {
+                    format!(
+                        "node {other} holds {first_values:?} and node {node} holds \
+                             {current_values:?}"
+                    )
+                });
+            }
+            Some(_) => {}
+        }
+        let known = merged_context(std::iter::once(record), findings);
+        for (value, _) in record.values.iter().filter(|(_, dot)| !known.contains(*dot)) {
+            findings.add(Property::Convergence, name, &[*value], || {
+                format!("node {node} holds the value, but its context lacks the value's dot")
+            });
+        }
+    }
+}
+
+#[derive(PartialEq, Eq)]
+struct SortedReplica {
+    values: Vec<(ValueId, HistoryDot)>,
+    context: Vec<(u32, u32, u64, u64)>,
+}
+
+impl SortedReplica {
+    fn new(record: &RegisterReplica) -> Self {
+        let (mut values, mut context) = (record.values.clone(), record.context.clone());
+        values.sort_unstable();
+        context.sort_unstable();
+        SortedReplica { values, context }
+    }
+
+    fn values(&self) -> Vec<ValueId> {
+        self.values.iter().map(|(value, _)| *value).collect()
+    }
+}

@@ -1,0 +1,35 @@
+//! Checks that the final contexts of the owners contain the dot of every write that certainly took
+//! effect. A delete leaves no value, so its dot is the only evidence of it.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    history::RegisterReplica,
+    history_index::HistoryIndex,
+    spans::DotRanges,
+    verdict::{Findings, Property},
+};
+
+pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+    let mut known = BTreeMap::new();
+    for (key, replicas) in &history.replicas {
+        let owners = replicas.iter().filter(|record| record.owner && record.readable);
+        known.insert(*key, merged_context(owners, findings));
+    }
+    for write in &history.entries {
+        findings.step();
+        let Some(dot) = write.dot().filter(|_| write.is_certain()) else { continue };
+        if !known.get(&write.key).is_some_and(|known| known.contains(dot)) {
+            let description = || format!("no owner's context contains its dot {dot:?}");
+            findings.add(Property::DotsRetained, history.key_of(write), &[write.op], description);
+        }
+    }
+}
+
+/// Returns the union of the records' contexts.
+pub(crate) fn merged_context<'a>(
+    records: impl Iterator<Item = &'a RegisterReplica>,
+    findings: &mut Findings,
+) -> DotRanges {
+    DotRanges::from_ranges(records.flat_map(|record| &record.context).inspect(|_| findings.step()))
+}

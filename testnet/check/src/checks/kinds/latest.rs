@@ -1,0 +1,156 @@
+//! Checks maxima and last-write-wins values.
+
+use std::collections::BTreeMap;
+
+use super::{CrdtField, Removals};
+use crate::{
+    history::{
+        Op,
+        kinds::{CrdtAction, CrdtValue},
+    },
+    history_index::HistoryIndex,
+    kinds::CrdtEntry,
+    verdict::{Findings, Property},
+};
+
+/// Checks a maximum. The final value must have been written and be at least every acknowledged
+/// number. A read must return a number whose write had started, and a session's reads must not
+/// decrease.
+pub(super) fn check_max(field: &CrdtField<'_>, history: &HistoryIndex, findings: &mut Findings) {
+    let name = field.name();
+    let number = |observed: Option<&CrdtValue>| match observed {
+        Some(CrdtValue::Greatest(number)) => Some(*number),
+        _ => None,
+    };
+    let mut started: BTreeMap<i64, u64> = BTreeMap::new();
+    let mut least: Option<(i64, Op)> = None;
+    let mut own: BTreeMap<u32, Vec<(Op, i64)>> = BTreeMap::new();
+    for (request, action) in field.actions {
+        let CrdtAction::Raise(number) = action else { continue };
+        if request.may_have_applied() {
+            started.entry(*number).or_insert(request.started);
+        }
+        if request.is_certain() {
+            least = least.max(Some((*number, request.op)));
+        }
+        if request.dot().is_some() {
+            own.entry(request.session).or_default().push((request.op, *number));
+        }
+    }
+    let mut seen: BTreeMap<u32, i64> = BTreeMap::new();
+    for (read, observed) in field.key.reads(field.path) {
+        findings.step();
+        let observed = number(observed);
+        if let Some(number) = observed
+            && started.get(&number).is_none_or(|started| *started > read.ended)
+        {
+            findings.add(Property::NoPhantom, Some(&name), &[read.op], || {
+                format!("the read returned {number}, which had not been written yet")
+            });
+        }
+        if history.in_session.contains(&read.session) {
+            let seen = seen.entry(read.session).or_insert(i64::MIN);
+            let own = own.entry(read.session).or_default();
+            for (_, number) in own.extract_if(.., |(op, _)| *op < read.op) {
+                *seen = (*seen).max(number);
+            }
+            if observed.unwrap_or(i64::MIN) < *seen {
+                findings.add(Property::MonotonicReads, Some(&name), &[read.op], || {
+                    format!(
+                        "session {} had observed {seen} and later read {observed:?}",
+                        read.session
+                    )
+                });
+            }
+            *seen = observed.unwrap_or(i64::MIN).max(*seen);
+        }
+    }
+    for (node, observed) in field.key.final_values(field.path).filter(|_| field.has_final_state) {
+        findings.step();
+        let observed = number(observed);
+        if let Some((least, op)) = least.filter(|(least, _)| observed.is_none_or(|it| it < *least))
+        {
+            findings.add(Property::NoLostWrites, Some(&name), &[op], || {
+                format!("node {node} holds {observed:?}, although the write of {least} took effect")
+            });
+        }
+        if let Some(number) = observed.filter(|number| !started.contains_key(number)) {
+            findings.add(Property::NoPhantom, Some(&name), &[], || {
+                format!("node {node} holds {number}, which was never written")
+            });
+        }
+    }
+}
+
+/// Checks an LWW value. The final value must have been written and not be superseded by a certain
+/// write. It may be absent only if a delete may have applied.
+pub(super) fn check_lww(field: &CrdtField<'_>, findings: &mut Findings) {
+    let name = field.name();
+    let stamps: Vec<&CrdtEntry> = field
+        .actions
+        .iter()
+        .filter(|(_, action)| **action == CrdtAction::PutLww)
+        .map(|(request, _)| *request)
+        .collect();
+    let writer =
+        |op: Op| stamps.binary_search_by_key(&op, |request| request.op).ok().map(|at| stamps[at]);
+    let value = |observed: Option<&CrdtValue>| match observed {
+        Some(CrdtValue::Latest(op)) => Some(*op),
+        _ => None,
+    };
+    for (read, observed) in field.key.reads(field.path) {
+        findings.step();
+        if let Some(value) = value(observed)
+            && writer(value).is_none_or(|request| request.started > read.ended)
+        {
+            findings.add(Property::NoPhantom, Some(&name), &[read.op], || {
+                format!("the read returned value {value}, which had not been written to this field")
+            });
+        }
+    }
+    if !field.has_final_state {
+        return;
+    }
+    let after = Removals::new(field.actions.iter().map(|(request, _)| *request));
+    let deleted = field
+        .actions
+        .iter()
+        .any(|(request, action)| **action == CrdtAction::Clear && request.may_have_applied());
+    let certain = stamps.iter().find(|request| request.is_certain());
+    for (node, observed) in field.key.final_values(field.path) {
+        findings.step();
+        match (value(observed), certain) {
+            (None, Some(certain)) if !deleted => {
+                findings.add(Property::NoLostWrites, Some(&name), &[certain.op], || {
+                    format!("node {node} holds no value, although it was never deleted")
+                });
+            }
+            (None, _) => {}
+            (Some(value), _) => match writer(value) {
+                None => findings.add(Property::NoPhantom, Some(&name), &[], || {
+                    format!(
+                        "node {node} holds value {value}, which was never written to \
+                                 this field"
+                    )
+                }),
+                Some(request) if !request.may_have_applied() => {
+                    findings.add(Property::ErrorsAccurate, Some(&name), &[request.op], || {
+                        format!(
+                            "node {node} holds the value, although its write was reported \
+                                 as `not applied`"
+                        )
+                    });
+                }
+                Some(request) if after.context_covers(request) => {
+                    findings.add(Property::NoResurrection, Some(&name), &[request.op], || {
+                        format!(
+                            "node {node} holds the value, although a later write \
+                                     superseded it"
+                        )
+                    });
+                }
+                Some(_) => {}
+            },
+        }
+    }
+}

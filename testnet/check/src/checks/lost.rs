@@ -1,0 +1,56 @@
+//! Checks that no acknowledged write is lost: each certain put is present on an owner in the final
+//! state, or was superseded by a write that is certain or **took effect**.
+//!
+//! If a certain write is lost, only that write is reported, not the ones it superseded. For a write
+//! with an unknown outcome, having started is not enough: a replica drops a value only when it
+//! stores the superseding one, which must therefore survive or be superseded in turn. A delete
+//! leaves no value, so one with an unknown outcome is assumed to have taken effect.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    history::RegisterOperation,
+    history_index::{EntryIndex, HistoryIndex, WriteCertainty},
+    provenance::{SupersededValues, UNKNOWN},
+    verdict::{Findings, Property},
+};
+
+pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+    let alive = alive(history, findings);
+    let covered = SupersededValues::new(history, findings, |index| {
+        let entry = &history.entries[index];
+        let has_effect = match entry.operation {
+            RegisterOperation::Put => entry.is_certain() || alive.contains(&index),
+            RegisterOperation::Delete => true,
+            RegisterOperation::Get => false,
+        };
+        if has_effect && entry.outcome() != WriteCertainty::NotApplied {
+            (0, index)
+        } else {
+            UNKNOWN
+        }
+    });
+    for (index, entry) in history.entries.iter().enumerate() {
+        findings.step();
+        let must_survive = entry.operation == RegisterOperation::Put && entry.is_certain();
+        if must_survive && !alive.contains(&index) && covered.value(index).is_none() {
+            findings.add(Property::NoLostWrites, history.key_of(entry), &[entry.op], || {
+                "no replica has the value, and no write that superseded it took effect".to_owned()
+            });
+        }
+    }
+}
+
+/// Returns the puts whose values an owner holds in the final state.
+fn alive(history: &HistoryIndex, findings: &mut Findings) -> BTreeSet<EntryIndex> {
+    let mut alive = BTreeSet::new();
+    for (key, replicas) in &history.replicas {
+        for record in replicas.iter().filter(|record| record.owner && record.readable) {
+            for (value, _) in &record.values {
+                findings.step();
+                alive.extend(history.writer(*key, *value));
+            }
+        }
+    }
+    alive
+}

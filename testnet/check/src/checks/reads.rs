@@ -1,0 +1,176 @@
+//! Checks that overlapping quorums see each other. A write that is durable on `a` of the first `n`
+//! owners and a read from `b` of the first `m` owners share an owner if a + b > max(n, m). A read
+//! that starts after such a write was acknowledged must return its value, unless a superseding
+//! write had started, and must not return the values it superseded. A blocking read counts as a
+//! write of the values it returned.
+//!
+//! **Complexity.** Reads are grouped into a few classes of equal (n, owners). For each class, one
+//! pass over the history maintains the required values of each key, ordered by time. A read
+//! examines those older than itself and stops at the first missing one, so the work is linear.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    history::{Levels, RegisterOperation},
+    history_index::{EntryIndex, EventTime, HistoryIndex, RegisterEntry},
+    provenance::{KnownSince, ReplacementTimes, SupersededValues, UNKNOWN},
+    verdict::{Findings, Property},
+};
+
+pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+    let replaceable = ReplacementTimes::new(history, findings);
+    let reads = history.entries.iter().filter(|entry| entry.is_successful_read());
+    let classes: BTreeSet<(u8, u8)> =
+        reads.map(|read| (read.levels.n, read.levels.owners)).filter(|class| class.1 > 0).collect();
+    for class in classes {
+        ReadClass { history, class, visible_since: visibility_times(history, findings, class) }
+            .check(&replaceable, findings);
+    }
+}
+
+/// Returns, for each write, the time from which reads of this class must observe it.
+fn visibility_times(
+    history: &HistoryIndex,
+    findings: &mut Findings,
+    class: (u8, u8),
+) -> Vec<KnownSince> {
+    let mut visible_since = vec![UNKNOWN; history.entries.len()];
+    for (index, entry) in history.entries.iter().enumerate() {
+        findings.step();
+        if entry.dot().is_some()
+            && entry.is_certain()
+            && quorums_overlap(min_durable_owners(&entry.levels), entry, class)
+        {
+            visible_since[index] = visible_since[index].min((entry.ended, index));
+        }
+        if entry.levels.blocking
+            && !entry.is_exempt
+            && quorums_overlap(entry.levels.owners, entry, class)
+        {
+            for (value, _) in entry.read_values() {
+                findings.step();
+                if let Some(put) = history.writer(entry.key, *value) {
+                    visible_since[put] = visible_since[put].min((entry.ended, put));
+                }
+            }
+        }
+    }
+    visible_since
+}
+
+fn quorums_overlap(owners: u8, entry: &RegisterEntry, (n, answers): (u8, u8)) -> bool {
+    owners > 0 && u16::from(owners) + u16::from(answers) > u16::from(entry.levels.n.max(n))
+}
+
+/// Returns the minimum number of owners that have an acknowledged write on stable storage. In the
+/// worst case, all non-durable acknowledgements came from owners.
+fn min_durable_owners(levels: &Levels) -> u8 {
+    levels.owners.saturating_sub(levels.need.saturating_sub(levels.durable))
+}
+
+/// The reads of one class.
+struct ReadClass<'a> {
+    history: &'a HistoryIndex,
+    class: (u8, u8),
+    visible_since: Vec<KnownSince>,
+}
+
+impl ReadClass<'_> {
+    fn check(&self, replaceable: &ReplacementTimes, findings: &mut Findings) {
+        let covered =
+            SupersededValues::new(self.history, findings, |index| self.visible_since[index]);
+        let mut required: BTreeMap<usize, BTreeSet<(EventTime, EntryIndex)>> = BTreeMap::new();
+        for (now, (index, is_end)) in self.history.timeline.iter().copied().enumerate() {
+            findings.step();
+            let (now, entry) = (now as EventTime, &self.history.entries[index]);
+            let required = required.entry(entry.key).or_default();
+            match (entry.operation, is_end) {
+                (RegisterOperation::Put | RegisterOperation::Delete, false) => {
+                    for put in replaceable.first_replaced_by(self.history, entry) {
+                        findings.step();
+                        required.remove(&(self.visible_since[put].0, put));
+                    }
+                }
+                (RegisterOperation::Put, true)
+                    if self.visible_since[index].0 == now && replaceable.since(index) > now =>
+                {
+                    required.insert((now, index));
+                }
+                (RegisterOperation::Get, true) => {
+                    if (entry.levels.n, entry.levels.owners) == self.class
+                        && entry.is_successful_read()
+                    {
+                        self.must_see(entry, required, findings);
+                        self.must_not_see(entry, &covered, findings);
+                    }
+                    let is_durable = entry.levels.blocking && !entry.is_exempt;
+                    for (value, _) in entry.read_values().iter().filter(|_| is_durable) {
+                        findings.step();
+                        let put = self.history.writer(entry.key, *value);
+                        let put = put.filter(|put| {
+                            self.visible_since[*put].0 == now && replaceable.since(*put) > now
+                        });
+                        required.extend(put.map(|put| (now, put)));
+                    }
+                }
+                (RegisterOperation::Get, false)
+                | (RegisterOperation::Put | RegisterOperation::Delete, true) => {}
+            }
+        }
+    }
+
+    fn must_see(
+        &self,
+        read: &RegisterEntry,
+        required: &BTreeSet<(EventTime, EntryIndex)>,
+        findings: &mut Findings,
+    ) {
+        let (history, key) = (self.history, self.history.key_of(read));
+        let mut returned: Option<BTreeSet<EntryIndex>> = None;
+        for (since, put) in required.range(..(read.started, 0)) {
+            findings.step();
+            let returned = returned.get_or_insert_with(|| {
+                findings.guaranteed_reads += 1;
+                let values = read.read_values().iter();
+                values.filter_map(|(value, _)| history.writer(read.key, *value)).collect()
+            });
+            if !returned.contains(put) {
+                let op = history.entries[*put].op;
+                findings.add(Property::ReadsSeeWrites, key, &[read.op, op], || {
+                    let through = history.entries[history.timeline[*since as usize].0].op;
+                    format!(
+                        "the read missed {op}, which was guaranteed to be visible after the \
+                             response to {through}"
+                    )
+                });
+                break;
+            }
+        }
+    }
+
+    fn must_not_see(
+        &self,
+        read: &RegisterEntry,
+        covered: &SupersededValues,
+        findings: &mut Findings,
+    ) {
+        for pair in read.read_values() {
+            findings.step();
+            let Some((since, by)) =
+                covered.value_with_dot(*pair).filter(|(since, _)| *since < read.started)
+            else {
+                continue;
+            };
+            let by = self.history.entries[by].op;
+            let operations = [read.op, pair.0, by];
+            findings.add(Property::NoResurrection, self.history.key_of(read), &operations, || {
+                let through = self.history.entries[self.history.timeline[since as usize].0].op;
+                let value = pair.0;
+                format!(
+                    "the read returned {value}, which {by} superseded; that was guaranteed \
+                         to be visible after the response to {through}"
+                )
+            });
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Checks that superseded values do not reappear: a value observed by a certain write is absent
+//! from the final state and is never a sibling of that write. The `reads` module checks reads that
+//! had to observe the write.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    history::{HistoryDot, ValueId},
+    history_index::{EntryIndex, HistoryIndex},
+    provenance::{SupersededValues, UNKNOWN, directly_observed},
+    verdict::{Findings, Property},
+};
+
+pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+    let covered = SupersededValues::new(history, findings, |index| {
+        if history.entries[index].is_certain() { (0, index) } else { UNKNOWN }
+    });
+    for replicas in history.replicas.values() {
+        let mut reported = BTreeSet::new();
+        for record in replicas.iter().filter(|record| record.owner) {
+            for pair in &record.values {
+                findings.step();
+                let Some((_, by)) =
+                    covered.value_with_dot(*pair).filter(|_| reported.insert(*pair))
+                else {
+                    continue;
+                };
+                let by = history.entries[by].op;
+                findings.add(Property::NoResurrection, Some(&record.key), &[pair.0, by], || {
+                    format!("node {} holds the value, although {by} superseded it", record.node)
+                });
+            }
+        }
+    }
+}
+
+/// Checks that no state contains both a write and a value that it superseded. Needs no final state.
+pub(crate) fn check_siblings(history: &HistoryIndex, findings: &mut Findings) {
+    for read in &history.entries {
+        for (value, by) in superseded_siblings(history, findings, read.key, read.read_values()) {
+            let description = || {
+                format!(
+                    "operation {} read the value as a sibling of {by}, which superseded it",
+                    read.op
+                )
+            };
+            let operations = [value, by, read.op];
+            findings.add(Property::NoResurrection, history.key_of(read), &operations, description);
+        }
+    }
+    for (key, replicas) in &history.replicas {
+        for record in replicas {
+            for (value, by) in superseded_siblings(history, findings, *key, &record.values) {
+                findings.add(Property::NoResurrection, Some(&record.key), &[value, by], || {
+                    format!(
+                        "node {} holds the value as a sibling of {by}, which superseded it",
+                        record.node
+                    )
+                });
+            }
+        }
+    }
+}
+
+/// Returns pairs of a value and the sibling that superseded it. Each distinct context source of the
+/// siblings is examined once.
+fn superseded_siblings(
+    history: &HistoryIndex,
+    findings: &mut Findings,
+    key: usize,
+    state: &[(ValueId, HistoryDot)],
+) -> Vec<(ValueId, ValueId)> {
+    let mut superseded = Vec::new();
+    if state.len() < 2 {
+        return superseded;
+    }
+    let present: BTreeSet<(ValueId, HistoryDot)> = state.iter().copied().collect();
+    let mut sources: BTreeSet<EntryIndex> = BTreeSet::new();
+    for (by, _) in state {
+        let writer = history.writer(key, *by).and_then(|put| history.entries[put].context_from);
+        let Some(source) = writer.filter(|source| sources.insert(*source)) else { continue };
+        for pair in directly_observed(history, source) {
+            findings.step();
+            if present.contains(&pair) {
+                superseded.push((pair.0, *by));
+            }
+        }
+    }
+    superseded
+}

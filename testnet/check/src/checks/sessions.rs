@@ -1,0 +1,346 @@
+//! Checks the session guarantees for each key (Terry et al. 1994, "Session Guarantees for Weakly
+//! Consistent Replicated Data").
+//!
+//! `is_guaranteed` selects the clients that use a session; the operations of other clients only
+//! provide context. The checks are based on the values that reads return. A write supersedes the
+//! values that it observed, and chains of writes are followed for one step.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    history::{HistoryDot, RegisterOperation, ValueId},
+    history_index::{EntryIndex, EventTime, HistoryIndex, RegisterEntry},
+    provenance::{ReplacementTimes, directly_observed},
+    verdict::{Findings, Property},
+};
+
+/// Checks that a session's reads return its acknowledged writes or values that superseded them.
+pub(crate) fn check_read_your_writes(
+    history: &HistoryIndex,
+    is_guaranteed: impl Fn(u32) -> bool,
+    findings: &mut Findings,
+) {
+    let mut tracker = SessionObligationTracker::new(history, Property::ReadYourWrites, findings);
+    for (now, (index, is_end)) in timeline(history) {
+        let entry = &history.entries[index];
+        match (entry.operation, is_end) {
+            (RegisterOperation::Put | RegisterOperation::Delete, false) => {
+                tracker.replace(entry, findings)
+            }
+            _ if !is_guaranteed(entry.session) => {}
+            (RegisterOperation::Put | RegisterOperation::Delete, true)
+                if entry.dot().is_some() && !entry.is_exempt =>
+            {
+                tracker.learn(entry, index, now, findings);
+            }
+            (RegisterOperation::Get, true) => tracker.check(entry, findings),
+            (RegisterOperation::Get, false)
+            | (RegisterOperation::Put | RegisterOperation::Delete, true) => {}
+        }
+    }
+}
+
+/// Checks that a session's reads return the values it read before or values that superseded them.
+pub(crate) fn check_monotonic_reads(
+    history: &HistoryIndex,
+    is_guaranteed: impl Fn(u32) -> bool,
+    findings: &mut Findings,
+) {
+    let mut tracker = SessionObligationTracker::new(history, Property::MonotonicReads, findings);
+    for (now, (index, is_end)) in timeline(history) {
+        let entry = &history.entries[index];
+        match (entry.operation, is_end) {
+            (RegisterOperation::Put | RegisterOperation::Delete, false) => {
+                tracker.replace(entry, findings)
+            }
+            (RegisterOperation::Get, true) if is_guaranteed(entry.session) => {
+                tracker.check(entry, findings);
+                for put in returned_puts(history, entry) {
+                    tracker.learn(entry, put, now, findings);
+                }
+            }
+            (RegisterOperation::Get, true | false)
+            | (RegisterOperation::Put | RegisterOperation::Delete, true) => {}
+        }
+    }
+}
+
+fn timeline(history: &HistoryIndex) -> impl Iterator<Item = (EventTime, (EntryIndex, bool))> {
+    (0..).zip(history.timeline.iter().copied())
+}
+
+fn returned_puts(history: &HistoryIndex, read: &RegisterEntry) -> BTreeSet<EntryIndex> {
+    read.read_values().iter().filter_map(|(value, _)| history.writer(read.key, *value)).collect()
+}
+
+/// Tracks the values that each session must and must not read for each key.
+struct SessionObligationTracker<'a> {
+    history: &'a HistoryIndex,
+    property: Property,
+    replaceable: ReplacementTimes,
+    by_session: BTreeMap<(u32, usize), SessionObligations>,
+    /// The sessions that must read each put.
+    sessions_by_put: BTreeMap<EntryIndex, Vec<(u32, EventTime)>>,
+}
+
+#[derive(Default)]
+struct SessionObligations {
+    learned: BTreeSet<EntryIndex>,
+    required: BTreeSet<(EventTime, EntryIndex)>,
+    forbidden: BTreeMap<(ValueId, HistoryDot), (EventTime, EntryIndex)>,
+}
+
+impl<'a> SessionObligationTracker<'a> {
+    fn new(history: &'a HistoryIndex, property: Property, findings: &mut Findings) -> Self {
+        let replaceable = ReplacementTimes::new(history, findings);
+        SessionObligationTracker {
+            history,
+            property,
+            replaceable,
+            by_session: BTreeMap::new(),
+            sessions_by_put: BTreeMap::new(),
+        }
+    }
+
+    /// Records that the session of `entry` has observed this write.
+    fn learn(
+        &mut self,
+        entry: &RegisterEntry,
+        write: EntryIndex,
+        now: EventTime,
+        findings: &mut Findings,
+    ) {
+        let obligations = self.by_session.entry((entry.session, entry.key)).or_default();
+        if !obligations.learned.insert(write) {
+            return;
+        }
+        let known = &self.history.entries[write];
+        if known.operation == RegisterOperation::Put && self.replaceable.since(write) > now {
+            obligations.required.insert((now, write));
+            self.sessions_by_put.entry(write).or_default().push((entry.session, now));
+        }
+        for pair in known
+            .context_from
+            .map(|source| directly_observed(self.history, source))
+            .unwrap_or_default()
+        {
+            findings.step();
+            obligations.forbidden.entry(pair).or_insert((now, write));
+        }
+    }
+
+    fn replace(&mut self, write: &RegisterEntry, findings: &mut Findings) {
+        for put in self.replaceable.first_replaced_by(self.history, write) {
+            for (session, since) in self.sessions_by_put.remove(&put).unwrap_or_default() {
+                findings.step();
+                if let Some(obligations) = self.by_session.get_mut(&(session, write.key)) {
+                    obligations.required.remove(&(since, put));
+                }
+            }
+        }
+    }
+
+    fn check(&self, read: &RegisterEntry, findings: &mut Findings) {
+        findings.step();
+        let obligations = self.by_session.get(&(read.session, read.key));
+        let Some(obligations) = obligations.filter(|_| read.is_successful_read()) else { return };
+        let (history, key) = (self.history, self.history.key_of(read));
+        let returned = returned_puts(history, read);
+        for (_, put) in obligations.required.range(..(read.started, 0)) {
+            findings.step();
+            if !returned.contains(put) {
+                let op = history.entries[*put].op;
+                findings.add(self.property, key, &[read.op, op], || {
+                    format!(
+                        "session {} had observed {op}, but the read does not return it",
+                        read.session
+                    )
+                });
+                break;
+            }
+        }
+        for pair in read.read_values() {
+            findings.step();
+            if let Some((_, by)) =
+                obligations.forbidden.get(pair).filter(|(since, _)| *since < read.started)
+            {
+                let by = history.entries[*by].op;
+                findings.add(self.property, key, &[read.op, pair.0, by], || {
+                    format!(
+                        "session {} had observed {by}, which superseded {}, but the read \
+                             returns that value again",
+                        read.session, pair.0
+                    )
+                });
+            }
+        }
+    }
+}
+
+/// Checks that a read that returns a write also returns the preceding write of the same session, or
+/// a value that superseded it. Earlier writes follow by induction.
+pub(crate) fn check_monotonic_writes(
+    history: &HistoryIndex,
+    is_guaranteed: impl Fn(u32) -> bool,
+    findings: &mut Findings,
+) {
+    let replaceable = ReplacementTimes::new(history, findings);
+    let mut last: BTreeMap<(u32, usize), EntryIndex> = BTreeMap::new();
+    // For each write: the session's previous write, and its last put that is not superseded. The
+    // second uses path compression.
+    let mut before: Vec<Option<EntryIndex>> = vec![None; history.entries.len()];
+    let mut surviving: Vec<Option<EntryIndex>> = vec![None; history.entries.len()];
+    for (now, (index, is_end)) in timeline(history) {
+        findings.step();
+        let entry = &history.entries[index];
+        let session_key = (entry.session, entry.key);
+        match (entry.operation, is_end) {
+            (RegisterOperation::Put | RegisterOperation::Delete, false) => {
+                before[index] = last.get(&session_key).copied();
+                surviving[index] = before[index];
+            }
+            (RegisterOperation::Put | RegisterOperation::Delete, true)
+                if entry.dot().is_some() && !entry.is_exempt && is_guaranteed(entry.session) =>
+            {
+                last.insert(session_key, index);
+            }
+            (RegisterOperation::Get, true) => {
+                let returned = returned_puts(history, entry);
+                let pairs: BTreeSet<(ValueId, HistoryDot)> =
+                    entry.read_values().iter().copied().collect();
+                for put in &returned {
+                    let survivor = last_surviving_put(
+                        history,
+                        &replaceable,
+                        &mut surviving,
+                        *put,
+                        now,
+                        findings,
+                    );
+                    if let Some(first) = survivor.filter(|first| !returned.contains(first)) {
+                        let (one, two) = (history.entries[first].op, history.entries[*put].op);
+                        let operations = [entry.op, one, two];
+                        findings.add(
+                            Property::MonotonicWrites,
+                            history.key_of(entry),
+                            &operations,
+                            || {
+                                format!(
+                                    "the read returned {two} but not {one}, which the same \
+                                         session wrote earlier"
+                                )
+                            },
+                        );
+                    }
+                    let source = before[*put].and_then(|first| history.entries[first].context_from);
+                    for pair in source.map(|s| directly_observed(history, s)).unwrap_or_default() {
+                        findings.step();
+                        if pairs.contains(&pair) {
+                            let two = history.entries[*put].op;
+                            let operations = [entry.op, pair.0, two];
+                            findings.add(
+                                Property::MonotonicWrites,
+                                history.key_of(entry),
+                                &operations,
+                                || {
+                                    format!(
+                                        "the read returned {two} and also {}, which the \
+                                             same session had already superseded",
+                                        pair.0
+                                    )
+                                },
+                            );
+                        }
+                    }
+                }
+            }
+            (RegisterOperation::Get, false)
+            | (RegisterOperation::Put | RegisterOperation::Delete, true) => {}
+        }
+    }
+}
+
+/// Returns the session's last put before `from` that cannot have been superseded by `now`.
+/// Compresses the path.
+fn last_surviving_put(
+    history: &HistoryIndex,
+    replaceable: &ReplacementTimes,
+    surviving: &mut [Option<EntryIndex>],
+    from: EntryIndex,
+    now: EventTime,
+    findings: &mut Findings,
+) -> Option<EntryIndex> {
+    let mut passed = vec![from];
+    let mut next = surviving[from];
+    while let Some(index) = next {
+        findings.step();
+        if history.entries[index].operation == RegisterOperation::Put
+            && replaceable.since(index) > now
+        {
+            break;
+        }
+        passed.push(index);
+        next = surviving[index];
+    }
+    for index in passed {
+        surviving[index] = next;
+    }
+    next
+}
+
+/// Checks that a read that returns a write also returns the values its session had last read, or
+/// values that superseded them.
+pub(crate) fn check_writes_follow_reads(
+    history: &HistoryIndex,
+    is_guaranteed: impl Fn(u32) -> bool,
+    findings: &mut Findings,
+) {
+    let replaceable = ReplacementTimes::new(history, findings);
+    let mut last: BTreeMap<(u32, usize), EntryIndex> = BTreeMap::new();
+    let mut before: Vec<Option<EntryIndex>> = vec![None; history.entries.len()];
+    for (now, (index, is_end)) in timeline(history) {
+        findings.step();
+        let entry = &history.entries[index];
+        let session_key = (entry.session, entry.key);
+        match (entry.operation, is_end) {
+            (RegisterOperation::Put | RegisterOperation::Delete, false) => {
+                before[index] = last.get(&session_key).copied()
+            }
+            (RegisterOperation::Get, true) => {
+                let returned = returned_puts(history, entry);
+                for put in &returned {
+                    let Some(read) = before[*put].map(|read| &history.entries[read]) else {
+                        continue;
+                    };
+                    for (value, _) in read.read_values() {
+                        findings.step();
+                        let earlier = history.writer(entry.key, *value);
+                        let is_missing = |put: &EntryIndex| {
+                            !returned.contains(put) && replaceable.since(*put) > now
+                        };
+                        if earlier.as_ref().is_some_and(is_missing) {
+                            let two = history.entries[*put].op;
+                            let operations = [entry.op, *value, two];
+                            findings.add(
+                                Property::WritesFollowReads,
+                                history.key_of(entry),
+                                &operations,
+                                || {
+                                    format!(
+                                        "the read returned {two} but not {value}, which \
+                                             that write's session had read earlier"
+                                    )
+                                },
+                            );
+                        }
+                    }
+                }
+                if entry.is_successful_read() && is_guaranteed(entry.session) {
+                    last.insert(session_key, index);
+                }
+            }
+            (RegisterOperation::Get, false)
+            | (RegisterOperation::Put | RegisterOperation::Delete, true) => {}
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Checks that transactions are strictly serializable across keys.
+//!
+//! Revisions order the operations on one key, and real time orders operations that do not overlap.
+//! A cycle in the resulting graph means that no serial order exists (Adya, *Weak Consistency*,
+//! 1999; for histories: Kingsbury and Alvaro, *Elle*, 2020). All parts of a transaction form one
+//! vertex.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    history::{
+        Op,
+        strong::{StrongOperation, StrongResult},
+    },
+    history_index::{EventTime, NEVER},
+    strong::StrongEntry,
+    verdict::{Findings, Property},
+};
+
+/// A precedence graph whose vertices are operations and their end times.
+#[derive(Default)]
+struct PrecedenceGraph {
+    /// The successors of each vertex.
+    successors: Vec<Vec<usize>>,
+    /// The vertex of each operation, keyed by the first operation of its transaction.
+    vertices: BTreeMap<Op, usize>,
+}
+
+/// The start and end of an operation.
+struct OperationInterval {
+    started: EventTime,
+    ended: EventTime,
+}
+
+pub(super) fn check(keys: &BTreeMap<String, Vec<StrongEntry>>, findings: &mut Findings) {
+    let mut graph = PrecedenceGraph::default();
+    let mut spans: BTreeMap<Op, OperationInterval> = BTreeMap::new();
+    for entry in keys.values().flatten() {
+        let ended = if entry.is_open() { NEVER } else { entry.ended };
+        let span =
+            spans.entry(entry.group).or_insert(OperationInterval { started: entry.started, ended });
+        (span.started, span.ended) = (span.started.min(entry.started), span.ended.max(ended));
+    }
+    graph.vertices = spans.keys().copied().zip(0..).collect();
+    graph.successors.resize_with(spans.len(), Vec::new);
+    keys.values().for_each(|entries| graph.add_revision_edges(entries));
+    graph.add_real_time_edges(&spans);
+    if let Some(cycle) = graph.find_cycle() {
+        let by_vertex: BTreeMap<usize, Op> =
+            graph.vertices.iter().map(|(op, vertex)| (*vertex, *op)).collect();
+        let ops: Vec<Op> =
+            cycle.iter().filter_map(|vertex| by_vertex.get(vertex)).copied().collect();
+        findings.add(Property::Linearizable, None, &ops, || {
+            "these operations form a cycle: each must precede the next, and the last must \
+                 precede the first"
+                .to_owned()
+        });
+    }
+}
+
+impl PrecedenceGraph {
+    /// Adds the edges implied by the revisions of one key.
+    fn add_revision_edges(&mut self, entries: &[StrongEntry]) {
+        let (mut made, mut replaced) = (BTreeMap::new(), BTreeMap::new());
+        let by_value: BTreeMap<i64, &StrongEntry> = entries
+            .iter()
+            .filter(|entry| matches!(entry.operation, StrongOperation::Put(_)))
+            .filter_map(|entry| Some((i64::try_from(entry.op).ok()?, entry)))
+            .collect();
+        for entry in entries {
+            match entry.reply {
+                StrongResult::Done { revision, before, .. } => {
+                    made.insert(revision, entry.group);
+                    replaced.insert(before, entry.group);
+                }
+                // A put whose response was lost is identified by its value.
+                StrongResult::Found { revision, value: Some(value) } => {
+                    if let Some(writer) = by_value.get(&value) {
+                        made.entry(revision).or_insert(writer.group);
+                    }
+                }
+                _ => {}
+            }
+        }
+        for entry in entries {
+            let (seen, has_changed) = match entry.reply {
+                StrongResult::Done { before, .. } => (before, true),
+                StrongResult::Found { revision, .. }
+                | StrongResult::Met { revision }
+                | StrongResult::NotMet { revision } => (revision, false),
+                StrongResult::Outdated | StrongResult::Failed { .. } | StrongResult::NoResponse => {
+                    continue;
+                }
+            };
+            if let Some(writer) = made.get(&seen) {
+                self.add_edge(*writer, entry.group);
+            }
+            if let Some(next) = replaced.get(&seen).filter(|_| !has_changed) {
+                self.add_edge(entry.group, *next);
+            }
+        }
+    }
+
+    /// Adds real-time edges. Each end time is a vertex linked to the previous one, which keeps the
+    /// number of edges linear.
+    fn add_real_time_edges(&mut self, spans: &BTreeMap<Op, OperationInterval>) {
+        let mut moments: Vec<(EventTime, bool, usize)> = Vec::with_capacity(2 * spans.len());
+        for (op, OperationInterval { started, ended }) in spans {
+            moments.push((*started, false, self.vertices[op]));
+            if *ended != NEVER {
+                moments.push((*ended, true, self.vertices[op]));
+            }
+        }
+        moments.sort_unstable();
+        let mut last_end: Option<usize> = None;
+        for (_, is_end, vertex) in moments {
+            if !is_end {
+                if let Some(end) = last_end {
+                    self.successors[end].push(vertex);
+                }
+                continue;
+            }
+            let end = self.successors.len();
+            self.successors.push(Vec::new());
+            self.successors[vertex].push(end);
+            if let Some(before) = last_end.replace(end) {
+                self.successors[before].push(end);
+            }
+        }
+    }
+
+    fn add_edge(&mut self, first: Op, target: Op) {
+        if first != target {
+            let target = self.vertices[&target];
+            self.successors[self.vertices[&first]].push(target);
+        }
+    }
+
+    /// Returns the vertices of a cycle, if there is one.
+    fn find_cycle(&self) -> Option<Vec<usize>> {
+        #[derive(Clone, Copy, PartialEq)]
+        enum VisitState {
+            Unvisited,
+            OnPath,
+            Finished,
+        }
+        let mut seen = vec![VisitState::Unvisited; self.successors.len()];
+        for start in 0..self.successors.len() {
+            if seen[start] != VisitState::Unvisited {
+                continue;
+            }
+            let mut path = vec![(start, 0)];
+            seen[start] = VisitState::OnPath;
+            while let Some((vertex, next)) = path.last_mut() {
+                let Some(target) = self.successors[*vertex].get(*next).copied() else {
+                    seen[*vertex] = VisitState::Finished;
+                    path.pop();
+                    continue;
+                };
+                *next += 1;
+                match seen[target] {
+                    VisitState::Finished => {}
+                    VisitState::Unvisited => {
+                        seen[target] = VisitState::OnPath;
+                        path.push((target, 0));
+                    }
+                    VisitState::OnPath => {
+                        let on_path = path.iter().map(|(vertex, _)| *vertex);
+                        return Some(on_path.skip_while(|vertex| *vertex != target).collect());
+                    }
+                }
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,225 @@
+//! Checks that revisions define one order of all changes that is consistent with real time.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    history::{
+        FailureEffect,
+        strong::{StrongOperation, StrongPrecondition, StrongResult},
+    },
+    history_index::NEVER,
+    strong::StrongEntry,
+    verdict::{Findings, Property},
+};
+
+/// The operation that created a revision, the revision it replaced, and its value.
+#[derive(Clone, Copy)]
+struct RevisionInfo<'a> {
+    by: &'a StrongEntry,
+    before: u64,
+    value: Option<i64>,
+}
+
+pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings) {
+    let mut revisions: BTreeMap<u64, RevisionInfo<'_>> = BTreeMap::new();
+    let mut report = |entries: &[&StrongEntry], description: String| {
+        let ops: Vec<u64> = entries.iter().map(|entry| entry.op).collect();
+        findings.add(Property::Linearizable, Some(key), &ops, || description);
+    };
+    for entry in entries {
+        let StrongResult::Done { revision, before, sum } = entry.reply else { continue };
+        let value = match entry.operation {
+            StrongOperation::Put(_) => i64::try_from(entry.op).ok(),
+            StrongOperation::Add(_) => sum,
+            StrongOperation::Delete(_) | StrongOperation::Get | StrongOperation::Check(_) => None,
+        };
+        if before >= revision {
+            report(&[entry], format!("revision {revision} replaced {before}, which is not older"));
+        }
+        if let Some(other) = revisions.insert(revision, RevisionInfo { by: entry, before, value }) {
+            report(&[entry, other.by], format!("both created revision {revision}"));
+        }
+    }
+    // Each change must have replaced the latest revision.
+    let mut last: Option<RevisionInfo<'_>> = None;
+    for one in revisions.values() {
+        if let Some(last) = last
+            && let StrongResult::Done { revision, .. } = last.by.reply
+            && one.before < revision
+        {
+            report(
+                &[one.by, last.by],
+                format!(
+                    "the write replaced revision {}, although revision {revision} existed",
+                    one.before
+                ),
+            );
+        }
+        last = Some(*one);
+    }
+    check_fencing(entries, revisions.values().map(|info| info.by), &mut report);
+    for entry in entries {
+        let value_at = |revision: u64| match revision {
+            0 => Some(None),
+            revision => revisions.get(&revision).map(|info| info.value),
+        };
+        match (entry.operation, &entry.reply) {
+            (_, StrongResult::Found { revision, value }) => match value_at(*revision) {
+                Some(written) if written != *value => {
+                    report(
+                        &[entry],
+                        format!(
+                            "revision {revision} has value {written:?}, but the read \
+                                 returned {value:?}"
+                        ),
+                    );
+                }
+                Some(_) => {}
+                None => {
+                    if let Some(reason) = unexplained_value(entries, *value) {
+                        report(&[entry], format!("the read returned {value:?}, {reason}"));
+                    }
+                }
+            },
+            (
+                StrongOperation::Put(only_if) | StrongOperation::Delete(only_if),
+                StrongResult::Done { before: current, .. },
+            )
+            | (StrongOperation::Check(only_if), StrongResult::Met { revision: current }) => {
+                let is_met = match only_if {
+                    StrongPrecondition::Always => true,
+                    StrongPrecondition::Revision(wanted) => wanted == *current,
+                    StrongPrecondition::Absent => {
+                        value_at(*current).is_none_or(|value| value.is_none())
+                    }
+                    StrongPrecondition::Value(wanted) => {
+                        value_at(*current).is_none_or(|value| value == Some(wanted))
+                    }
+                };
+                if !is_met {
+                    report(
+                        &[entry],
+                        format!(
+                            "the operation succeeded at revision {current}, where its \
+                                 condition was false"
+                        ),
+                    );
+                }
+            }
+            (
+                StrongOperation::Put(StrongPrecondition::Revision(wanted))
+                | StrongOperation::Delete(StrongPrecondition::Revision(wanted)),
+                StrongResult::NotMet { revision },
+            ) if wanted == *revision => {
+                report(
+                    &[entry],
+                    format!(
+                        "the operation was rejected at revision {revision}, which its condition \
+                         required"
+                    ),
+                );
+            }
+            _ => {}
+        }
+    }
+    check_real_time(entries, &mut report);
+}
+
+/// Checks fencing: no write succeeds after one with a higher token, and a token is rejected only if
+/// a higher one was used.
+fn check_fencing<'a>(
+    entries: &'a [StrongEntry],
+    in_order: impl Iterator<Item = &'a StrongEntry>,
+    report: &mut impl FnMut(&[&StrongEntry], String),
+) {
+    let mut latest: Option<(u64, &StrongEntry)> = None;
+    for entry in in_order {
+        let Some(token) = entry.token else { continue };
+        if let Some((greatest, other)) = latest.filter(|(greatest, _)| token < *greatest) {
+            report(
+                &[entry, other],
+                format!("the write succeeded with fencing token {token} after token {greatest}"),
+            );
+        } else {
+            latest = Some((token, entry));
+        }
+    }
+    for entry in entries {
+        let is_greater =
+            |other: &StrongEntry| other.token > entry.token && other.started < entry.ended;
+        if entry.reply == StrongResult::Outdated && !entries.iter().any(is_greater) {
+            report(
+                &[entry],
+                "its fencing token was rejected, although no higher token had been used".to_owned(),
+            );
+        }
+    }
+}
+
+/// Returns the reason why `value` cannot come from a write with an unknown outcome, if there is
+/// one. Any counter sum can.
+fn unexplained_value(entries: &[StrongEntry], value: Option<i64>) -> Option<&'static str> {
+    let is_counted = entries.iter().any(|entry| matches!(entry.operation, StrongOperation::Add(_)));
+    let Some(value) = value.filter(|_| !is_counted) else {
+        let removes = |entry: &StrongEntry| {
+            matches!(entry.operation, StrongOperation::Delete(_)) && entry.is_open()
+        };
+        return (!is_counted && !entries.iter().any(removes))
+            .then_some("but no delete can explain that");
+    };
+    let writer = entries.iter().find(|entry| i64::try_from(entry.op) == Ok(value));
+    match writer.map(|entry| (&entry.operation, &entry.reply)) {
+        Some((
+            StrongOperation::Put(_),
+            StrongResult::Failed { effect: FailureEffect::NotApplied, .. },
+        )) => Some("whose put was reported as `not applied`"),
+        Some((StrongOperation::Put(_), StrongResult::NotMet { .. })) => {
+            Some("whose put was rejected")
+        }
+        Some((StrongOperation::Put(_), _)) => None,
+        _ => Some("which was never written"),
+    }
+}
+
+/// Checks that no operation observes a revision older than one that was returned before it started.
+fn check_real_time(entries: &[StrongEntry], report: &mut impl FnMut(&[&StrongEntry], String)) {
+    let mut moments: Vec<(u64, bool, &StrongEntry)> = Vec::with_capacity(2 * entries.len());
+    for entry in entries {
+        moments.push((entry.started, false, entry));
+        if entry.ended != NEVER {
+            moments.push((entry.ended, true, entry));
+        }
+    }
+    moments.sort_by_key(|(at, ..)| *at);
+    let mut latest: Option<(u64, &StrongEntry)> = None;
+    let mut known: BTreeMap<u64, Option<(u64, &StrongEntry)>> = BTreeMap::new();
+    for (_, is_end, entry) in moments {
+        if !is_end {
+            known.insert(entry.op, latest);
+            continue;
+        }
+        let (revision, least) = match entry.reply {
+            StrongResult::Done { revision, .. } => (revision, 1),
+            StrongResult::Met { revision }
+            | StrongResult::NotMet { revision }
+            | StrongResult::Found { revision, .. } => (revision, 0),
+            StrongResult::Outdated | StrongResult::Failed { .. } | StrongResult::NoResponse => {
+                continue;
+            }
+        };
+        if let Some(Some((before, other))) = known.get(&entry.op)
+            && revision < before + least
+        {
+            report(
+                &[entry, other],
+                format!(
+                    "the operation returned revision {revision} after revision {before} had \
+                         been returned"
+                ),
+            );
+        }
+        if latest.is_none_or(|(latest, _)| revision > latest) {
+            latest = Some((revision, entry));
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Searches for a linearization: an order of the operations that explains all their results.
+//!
+//! An operation with an unknown outcome may take effect at any time after its start, or never. The
+//! search repeatedly applies an operation that is in progress, and backtracks when it reaches the
+//! end of one that has not been applied. States (the applied set and the value) are memoized.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    history::{
+        Op,
+        strong::{StrongOperation, StrongPrecondition, StrongResult},
+    },
+    history_index::NEVER,
+    strong::StrongEntry,
+    verdict::{Findings, Property},
+};
+
+/// The search budget per key. Beyond it the key is not checked, because many concurrent operations
+/// with unknown outcomes allow too many orders.
+const STEPS_MAX: u64 = 200_000;
+
+type KeyValueState = Option<i64>;
+
+pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings) {
+    let relevant: Vec<&StrongEntry> = entries.iter().filter(|entry| is_relevant(entry)).collect();
+    let mut search = LinearizationSearch {
+        entries: &relevant,
+        steps: 0,
+        visited: BTreeSet::new(),
+        furthest: None,
+    };
+    let is_possible = search.run();
+    findings.steps += search.steps;
+    if is_possible == Some(false) {
+        let ops: Vec<Op> = search.furthest.into_iter().collect();
+        findings.add(Property::Linearizable, Some(key), &ops, || {
+            "no order of the operations explains the result of this one".to_owned()
+        });
+    }
+}
+
+/// Returns true if the operation has a result or may have changed the value.
+fn is_relevant(entry: &StrongEntry) -> bool {
+    match entry.reply {
+        StrongResult::Done { .. }
+        | StrongResult::Met { .. }
+        | StrongResult::NotMet { .. }
+        | StrongResult::Found { .. } => true,
+        StrongResult::Outdated => false, // this check ignores fencing tokens
+        StrongResult::Failed { .. } | StrongResult::NoResponse => {
+            !matches!(entry.operation, StrongOperation::Get | StrongOperation::Check(_))
+                && entry.is_open()
+        }
+    }
+}
+
+struct LinearizationSearch<'a> {
+    entries: &'a [&'a StrongEntry],
+    steps: u64,
+    /// The visited states: the set of applied operations and the resulting value.
+    visited: BTreeSet<(Vec<u64>, KeyValueState)>,
+    /// The latest operation whose end the search has reached.
+    furthest: Option<Op>,
+}
+
+/// A choice on the search stack.
+struct SearchChoice {
+    entry: usize,
+    before: KeyValueState,
+    /// The next candidate to try after backtracking.
+    next: usize,
+}
+
+impl LinearizationSearch<'_> {
+    /// Returns whether a linearization exists, or `None` if the budget is exhausted.
+    fn run(&mut self) -> Option<bool> {
+        let mut happened = vec![0u64; self.entries.len().div_ceil(64)];
+        let (mut value, mut choices): (KeyValueState, Vec<SearchChoice>) = (None, Vec::new());
+        let mut from = 0;
+        let mut latest = 0;
+        loop {
+            // The next operation must have started before the earliest end of an unapplied one.
+            let open = |entry: usize| happened[entry / 64] & 1 << (entry % 64) == 0;
+            let first = (0..self.entries.len()).filter(|entry| open(*entry));
+            let Some((end, ends)) = first
+                .map(|entry| (self.entries[entry].deadline(), entry))
+                .min()
+                .filter(|(end, _)| *end != NEVER)
+            else {
+                return Some(true);
+            };
+            if end > latest {
+                (latest, self.furthest) = (end, Some(self.entries[ends].op));
+            }
+            let candidates =
+                (from..self.entries.len()).take_while(|entry| self.entries[*entry].started < end);
+            let mut next = None;
+            for entry in candidates.filter(|entry| open(*entry)) {
+                self.steps += 1;
+                if self.steps > STEPS_MAX {
+                    return None;
+                }
+                let Some(after) = self.entries[entry].after(value) else { continue };
+                let mut then = happened.clone();
+                then[entry / 64] |= 1 << (entry % 64);
+                if self.visited.insert((then, after)) {
+                    next = Some((entry, after));
+                    break;
+                }
+            }
+            if let Some((entry, after)) = next {
+                happened[entry / 64] |= 1 << (entry % 64);
+                choices.push(SearchChoice { entry, before: value, next: entry + 1 });
+                (value, from) = (after, 0);
+            } else {
+                let Some(last) = choices.pop() else { return Some(false) };
+                happened[last.entry / 64] &= !(1 << (last.entry % 64));
+                (value, from) = (last.before, last.next);
+            }
+        }
+    }
+}
+
+impl StrongEntry {
+    /// Returns the time by which the operation must have taken effect.
+    fn deadline(&self) -> u64 {
+        if self.is_open() { NEVER } else { self.ended }
+    }
+
+    /// Returns the value after applying the operation to `value`, or `None` if that contradicts its
+    /// result.
+    fn after(&self, value: KeyValueState) -> Option<KeyValueState> {
+        let is_met = |only_if: StrongPrecondition| match only_if {
+            StrongPrecondition::Always | StrongPrecondition::Revision(_) => true, // this check ignores revisions
+            StrongPrecondition::Absent => value.is_none(),
+            StrongPrecondition::Value(wanted) => value == Some(wanted),
+        };
+        let own = i64::try_from(self.op).ok();
+        let (after, is_met, is_certain) = match self.operation {
+            StrongOperation::Get => {
+                let StrongResult::Found { value: returned, .. } = self.reply else { return None };
+                return (returned == value).then_some(value);
+            }
+            StrongOperation::Put(only_if) => {
+                (own, is_met(only_if), !matches!(only_if, StrongPrecondition::Revision(_)))
+            }
+            StrongOperation::Delete(only_if) => {
+                (None, is_met(only_if), !matches!(only_if, StrongPrecondition::Revision(_)))
+            }
+            StrongOperation::Check(only_if) => {
+                (value, is_met(only_if), !matches!(only_if, StrongPrecondition::Revision(_)))
+            }
+            StrongOperation::Add(by) => (Some(value.unwrap_or(0) + by), true, true),
+        };
+        match self.reply {
+            StrongResult::Done { sum, .. } => {
+                (is_met && (sum.is_none() || sum == after)).then_some(after)
+            }
+            StrongResult::Met { .. } => is_met.then_some(value),
+            StrongResult::NotMet { .. } => (!is_met || !is_certain).then_some(value),
+            StrongResult::Outdated | StrongResult::Found { .. } => None,
+            StrongResult::Failed { .. } | StrongResult::NoResponse => is_met.then_some(after),
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Tests the linearizability checks: histories of a single copy pass with any timing, and altered
+//! results are detected.
+
+use atoll_check::{
+    FailureEffect, HistoryEvent, Op, Property,
+    history::strong::{
+        StrongCompletion, StrongInvocation, StrongOperation, StrongPrecondition, StrongResult,
+    },
+};
+
+use crate::{model::SplitMix64, verdict, violated};
+
+const KEY: &str = "strong/a";
+
+/// A single-copy store that applies each operation between its request and its response.
+struct SingleCopyStore {
+    rng: SplitMix64,
+    events: Vec<HistoryEvent>,
+    at_us: u64,
+    value: Option<i64>,
+    revision: u64,
+    step: u64,
+    /// Operations in progress, each with its result once it has been applied.
+    open: Vec<(Op, StrongOperation, Option<StrongResult>)>,
+    /// Operations that timed out but may still be applied.
+    late: Vec<(Op, StrongOperation)>,
+    counts: bool,
+}
+
+fn history(seed: u64) -> Vec<HistoryEvent> {
+    let mut copy = SingleCopyStore {
+        rng: SplitMix64(seed),
+        events: Vec::new(),
+        at_us: 0,
+        value: None,
+        revision: 0,
+        step: 0,
+        open: Vec::new(),
+        late: Vec::new(),
+        counts: seed.is_multiple_of(3),
+    };
+    let mut last = 0;
+    for _ in 0..200 {
+        copy.at_us += 1;
+        let open = copy.open.len() as u64;
+        if copy.rng.below(20) == 0
+            && let Some((op, operation)) = copy.late.pop()
+        {
+            copy.open.push((op, operation, None));
+            copy.apply(copy.open.len() - 1);
+            copy.open.pop();
+        }
+        match copy.rng.below(3) {
+            0 if open < 6 => {
+                last += 1;
+                copy.invoke(last);
+            }
+            1 if open > 0 => {
+                let index = copy.rng.below(open) as usize;
+                copy.apply(index);
+            }
+            _ if open > 0 => {
+                let index = copy.rng.below(open) as usize;
+                copy.respond(index);
+            }
+            _ => {}
+        }
+    }
+    copy.events
+}
+
+impl SingleCopyStore {
+    fn invoke(&mut self, op: Op) {
+        let known = i64::try_from(self.rng.below(op + 1)).expect("small");
+        let only_if = match self.rng.below(6) {
+            0 => StrongPrecondition::Absent,
+            1 => StrongPrecondition::Revision(self.revision),
+            2 => StrongPrecondition::Value(known),
+            _ => StrongPrecondition::Always,
+        };
+        let operation = match self.rng.below(7) {
+            0..=2 => StrongOperation::Get,
+            _ if self.counts => StrongOperation::Add(1 + known % 3),
+            3 => StrongOperation::Delete(only_if),
+            _ => StrongOperation::Put(only_if),
+        };
+        let (at_us, session) = (self.at_us, 1);
+        self.events.push(HistoryEvent::StrongBegin(StrongInvocation {
+            op,
+            at_us,
+            session,
+            key: KEY.into(),
+            operation,
+            transaction: None,
+            token: None,
+        }));
+        self.open.push((op, operation, None));
+    }
+
+    fn apply(&mut self, index: usize) {
+        let (op, operation, None) = self.open[index].clone() else { return };
+        self.step += 1 + self.rng.below(3);
+        let (before, revision) = (self.revision, self.step);
+        let is_met = |only_if: StrongPrecondition| match only_if {
+            StrongPrecondition::Always => true,
+            StrongPrecondition::Revision(wanted) => wanted == before,
+            StrongPrecondition::Absent => self.value.is_none(),
+            StrongPrecondition::Value(wanted) => self.value == Some(wanted),
+        };
+        let (value, sum) = match operation {
+            StrongOperation::Check(_) => unreachable!("only transactions check"),
+            StrongOperation::Get => {
+                let found = StrongResult::Found { revision: before, value: self.value };
+                self.open[index].2 = Some(found);
+                return;
+            }
+            StrongOperation::Put(only_if) | StrongOperation::Delete(only_if)
+                if !is_met(only_if) =>
+            {
+                self.open[index].2 = Some(StrongResult::NotMet { revision: before });
+                return;
+            }
+            StrongOperation::Put(_) => (i64::try_from(op).ok(), None),
+            StrongOperation::Delete(_) => (None, None),
+            StrongOperation::Add(by) => {
+                let sum = Some(self.value.unwrap_or(0) + by);
+                (sum, sum)
+            }
+        };
+        (self.value, self.revision) = (value, revision);
+        self.open[index].2 = Some(StrongResult::Done { revision, before, sum });
+    }
+
+    /// Ends an operation with its result or with an unknown outcome.
+    fn respond(&mut self, index: usize) {
+        let (op, operation, outcome) = self.open.swap_remove(index);
+        let reply = match (outcome, self.rng.below(10)) {
+            (None, 0..=4) => StrongResult::Failed {
+                effect: FailureEffect::NotApplied,
+                code: "no majority".into(),
+            },
+            (None, _) => {
+                self.late.push((op, operation));
+                StrongResult::NoResponse
+            }
+            (Some(_), 0) => {
+                StrongResult::Failed { effect: FailureEffect::Unknown, code: "late".into() }
+            }
+            (Some(outcome), _) => outcome,
+        };
+        self.events.push(HistoryEvent::StrongEnd(StrongCompletion {
+            op,
+            at_us: self.at_us,
+            reply,
+        }));
+    }
+}
+
+#[test]
+fn single_copy_histories_are_linearizable() {
+    for seed in 0..500 {
+        let verdict = verdict(&history(seed));
+        assert!(verdict.is_clean(), "seed {seed}: {}", verdict.violations[0]);
+    }
+}
+
+#[test]
+fn most_altered_results_are_detected() {
+    let (mut tried, mut missed) = (0, 0);
+    for seed in 0..50 {
+        let events = history(seed);
+        for index in 0..events.len() {
+            let HistoryEvent::StrongEnd(StrongCompletion { op, at_us, reply }) = &events[index]
+            else {
+                continue;
+            };
+            let reply = match reply.clone() {
+                StrongResult::Found { revision, value: Some(value) } => {
+                    StrongResult::Found { revision, value: Some(value + 1) }
+                }
+                StrongResult::Found { revision, value: None } if revision > 0 => {
+                    StrongResult::Found { revision, value: Some(1_000_000) }
+                }
+                StrongResult::Done { revision, before, sum: Some(sum) } => {
+                    StrongResult::Done { revision, before, sum: Some(sum + 1) }
+                }
+                StrongResult::Done { revision, before, sum: None } if before > 0 => {
+                    StrongResult::Done { revision, before: 0, sum: None }
+                }
+                _ => continue,
+            };
+            let mut events = events.clone();
+            events[index] =
+                HistoryEvent::StrongEnd(StrongCompletion { op: *op, at_us: *at_us, reply });
+            tried += 1;
+            missed += u32::from(verdict(&events).is_clean());
+        }
+    }
+    // A revision whose write had no response can explain some altered results.
+    assert!(tried > 1000 && missed * 10 < tried, "{missed} of {tried}");
+}
+
+fn violations_of(lines: &[(Op, StrongOperation, u64, u64, StrongResult)]) -> Vec<Property> {
+    let mut moments: Vec<(u64, HistoryEvent)> = Vec::new();
+    for (op, operation, from, to, result) in lines.iter().cloned() {
+        let key = KEY.into();
+        moments.push((
+            from,
+            HistoryEvent::StrongBegin(StrongInvocation {
+                op,
+                at_us: from,
+                session: 1,
+                key,
+                operation,
+                transaction: None,
+                token: None,
+            }),
+        ));
+        moments
+            .push((to, HistoryEvent::StrongEnd(StrongCompletion { op, at_us: to, reply: result })));
+    }
+    moments.sort_by_key(|(at, _)| *at);
+    violated(&verdict(&moments.into_iter().map(|(_, event)| event).collect::<Vec<_>>()))
+}
+
+#[test]
+fn common_linearizability_bugs_are_detected() {
+    let done = |revision, before| StrongResult::Done { revision, before, sum: None };
+    let found = |revision, value| StrongResult::Found { revision, value };
+    let (put, get, absent) = (
+        StrongOperation::Put(StrongPrecondition::Always),
+        StrongOperation::Get,
+        StrongOperation::Put(StrongPrecondition::Absent),
+    );
+    let linear: [Property; 0] = [];
+    assert_eq!(
+        violations_of(&[(1, put, 1, 3, done(1, 0)), (2, get, 2, 4, found(0, None))]),
+        linear
+    );
+    let broken = [Property::Linearizable];
+    let stale = [(1, put, 1, 2, done(1, 0)), (2, get, 3, 4, found(0, None))];
+    assert_eq!(violations_of(&stale), broken);
+    let both = [(1, absent, 1, 4, done(1, 0)), (2, absent, 2, 3, done(2, 1))];
+    assert_eq!(violations_of(&both), broken);
+    let backwards = [
+        (1, put, 1, 9, done(1, 0)),
+        (2, get, 2, 3, found(1, Some(1))),
+        (3, get, 4, 5, found(0, None)),
+    ];
+    assert_eq!(violations_of(&backwards), broken);
+    let undone =
+        StrongResult::Failed { effect: FailureEffect::NotApplied, code: "no majority".into() };
+    assert_eq!(violations_of(&[(1, put, 1, 2, undone), (2, get, 3, 4, found(1, Some(1)))]), broken);
+}
+
+/// An old token remains valid until a write with a higher token succeeds.
+#[test]
+fn fencing_token_violations_are_detected() {
+    let violations_with_tokens = |lines: &[(u64, u64, StrongResult)]| {
+        let mut events = Vec::new();
+        for ((token, from, reply), op) in lines.iter().cloned().zip(1..) {
+            let (key, operation, token) =
+                (KEY.into(), StrongOperation::Put(StrongPrecondition::Always), Some(token));
+            let invocation = StrongInvocation {
+                op,
+                at_us: from,
+                session: 1,
+                key,
+                operation,
+                transaction: None,
+                token,
+            };
+            events.push((from, HistoryEvent::StrongBegin(invocation)));
+            events.push((
+                from + 5,
+                HistoryEvent::StrongEnd(StrongCompletion { op, at_us: from + 5, reply }),
+            ));
+        }
+        events.sort_by_key(|(at, _)| *at);
+        violated(&verdict(&events.into_iter().map(|(_, event)| event).collect::<Vec<_>>()))
+    };
+    let done = |revision, before| StrongResult::Done { revision, before, sum: None };
+    assert_eq!(
+        violations_with_tokens(&[(3, 0, done(5, 0)), (3, 10, done(6, 5)), (7, 20, done(9, 6))]),
+        []
+    );
+    assert_eq!(violations_with_tokens(&[(7, 0, done(5, 0)), (3, 10, StrongResult::Outdated)]), []);
+    // A write with a higher token had already succeeded.
+    assert_eq!(
+        violations_with_tokens(&[(7, 0, done(5, 0)), (3, 10, done(6, 5))]),
+        [Property::Linearizable]
+    );
+    // No higher token had been used when these were rejected.
+    assert_eq!(
+        violations_with_tokens(&[(3, 0, done(5, 0)), (3, 10, StrongResult::Outdated)]),
+        [Property::Linearizable]
+    );
+    assert_eq!(
+        violations_with_tokens(&[(3, 0, StrongResult::Outdated), (7, 10, done(6, 0))]),
+        [Property::Linearizable]
+    );
+}

@@ -1,0 +1,44 @@
+//! Checks that each tombstone GC rule is tested: a mutation that violates it fails a node test that
+//! otherwise passes.
+
+use std::panic::catch_unwind;
+
+use atoll_node::mutation::{self, Mutation};
+
+#[path = "../../../../node/tests/cluster/gc.rs"]
+mod scenarios;
+
+#[test]
+fn each_gc_mutation_is_detected() {
+    let table: [(Mutation, fn()); 14] = [
+        (Mutation::GracePeriod, scenarios::deleted_key_stays_deleted_after_a_disk_restore),
+        (
+            Mutation::CollectPartlyCovered,
+            scenarios::tombstone_partly_below_the_watermark_is_not_collected,
+        ),
+        (Mutation::IgnoreHints, scenarios::value_stored_only_in_a_hint_survives_gc),
+        (Mutation::SkipComparison, scenarios::gc_round_propagates_a_delete_to_all_owners),
+        (
+            Mutation::WatermarkForAbsentOnly,
+            scenarios::stale_state_does_not_resurrect_a_collected_key,
+        ),
+        (Mutation::ForgetWatermark, scenarios::stale_state_does_not_resurrect_a_collected_key),
+        (
+            Mutation::WatermarkBeforeComparison,
+            scenarios::deleted_key_stays_deleted_after_a_disk_restore,
+        ),
+        (Mutation::CopyWithoutWatermark, scenarios::gc_watermark_moves_with_its_partition),
+        (Mutation::KeepWatermark, scenarios::gc_watermark_moves_with_its_partition),
+        (Mutation::DamagedIsCollected, scenarios::corrupt_record_is_not_treated_as_collected),
+        (Mutation::ExpireAll, scenarios::expiry_does_not_delete_a_live_sibling),
+        (Mutation::ExpireLocally, scenarios::expired_value_is_deleted_and_its_key_collected),
+        (Mutation::CollectWithoutFence, scenarios::change_below_the_gc_watermark_is_rejected),
+        (Mutation::WatermarkAgainstOwners, scenarios::silently_lost_record_is_repaired),
+    ];
+    let is_undetected = |(bug, scenario): &(Mutation, fn())| {
+        mutation::set(Some(*bug));
+        catch_unwind(scenario).is_ok()
+    };
+    let missed: Vec<_> = table.into_iter().filter(is_undetected).map(|(bug, _)| bug).collect();
+    assert_eq!(missed, []);
+}

@@ -1,0 +1,347 @@
+//! Waits for a cluster to converge, then records the final state of every replica for the history
+//! checker.
+//!
+//! A cluster has converged when every node is ready, has no hints and no unverified data, and all
+//! owners of each key store the same bytes. [`ConvergenceWaiter::until`] waits for this up to a
+//! limit and then records the state as it is; the checker decides whether it violates a property.
+//! Only an unresponsive node is an error, because its state is unknown.
+//!
+//! Keys are named as in the history: `BUCKET/KEY`, or `KEY` in the default bucket. A partition dump
+//! cannot distinguish equal keys in different buckets, so workloads must not use them.
+//!
+//! This works on any cluster for which the profile has the operator role.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    time::Duration,
+};
+
+use atoll_antientropy::{CrdtState, GcWatermark, Kind};
+use atoll_check::{
+    Checker, HistoryEvent, RegisterReplica, ValueCodec, convert, history::kinds::CrdtReplicaState,
+};
+use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, Options, RequestError};
+use atoll_ring::{Partition, Token};
+use atoll_wire::BucketId;
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+/// Collects the final state of a history's keys from a cluster.
+pub struct ConvergenceWaiter<'a> {
+    client: &'a Client,
+    /// Grouped by partition, because nodes are queried one partition at a time.
+    keys: BTreeMap<Partition, BTreeMap<Bytes, HistoryKey>>,
+    started_at: Instant,
+}
+
+/// A key of the history.
+#[derive(Clone)]
+struct HistoryKey {
+    name: String,
+    /// The replication factor of its bucket.
+    copies: u8,
+    /// The kind of its bucket.
+    kind: Kind,
+    as_register: bool,
+}
+
+/// The final state of the replicas, and the time taken to converge.
+#[derive(Debug)]
+pub struct FinalState {
+    /// The closing events of the history: the marker, each replica's state and the hint counts.
+    pub events: Vec<HistoryEvent>,
+    /// The time waited.
+    pub after: Duration,
+    /// The condition that was still pending, if the wait timed out.
+    pub pending_reason: Option<String>,
+}
+
+/// An error from collecting the final state.
+#[derive(Debug, thiserror::Error)]
+pub enum ConvergenceError {
+    /// A node did not return its status.
+    #[error("{node} did not respond: {error}")]
+    Unreachable {
+        /// The node.
+        node: NodeId,
+        /// The cause.
+        error: RequestError,
+    },
+    /// A node did not return its data.
+    #[error("cannot read the data of {node}: {error}")]
+    DumpFailed {
+        /// The node.
+        node: NodeId,
+        /// The cause.
+        error: RequestError,
+    },
+}
+
+impl ConvergenceError {
+    /// Returns true if the client lacks the operator role, in which case a retry cannot succeed.
+    #[must_use]
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            ConvergenceError::Unreachable { error, .. }
+            | ConvergenceError::DumpFailed { error, .. } => {
+                matches!(error, RequestError::Failed(failure) if failure.code == ErrorCode::NotPermitted)
+            }
+        }
+    }
+}
+
+/// The result of reading all replicas once.
+struct ReplicaScan {
+    events: Vec<HistoryEvent>,
+    /// The number of keys whose owners differ.
+    differing: usize,
+}
+
+impl<'a> ConvergenceWaiter<'a> {
+    /// Prepares to collect the keys of the history that `checker` has processed.
+    ///
+    /// # Errors
+    /// The bucket of a key cannot be looked up.
+    pub async fn new(client: &'a Client, checker: &Checker) -> Result<Self, RequestError> {
+        let mut waiter =
+            ConvergenceWaiter { client, keys: BTreeMap::new(), started_at: Instant::now() };
+        let mut buckets = BTreeMap::new();
+        for name in checker.keys() {
+            waiter.add(name, true, &mut buckets).await?;
+        }
+        for name in checker.crdt_keys() {
+            waiter.add(name, false, &mut buckets).await?;
+        }
+        Ok(waiter)
+    }
+
+    async fn add(
+        &mut self,
+        name: &str,
+        as_register: bool,
+        buckets: &mut BTreeMap<String, (BucketId, Kind, u8)>,
+    ) -> Result<(), RequestError> {
+        let view = self.client.view();
+        let default_bucket =
+            (BucketId::default_bucket(view.bucket_n()), Kind::Register, view.bucket_n());
+        let (bucket, bytes) = match name.split_once('/') {
+            None => (default_bucket, name),
+            Some((bucket, bytes)) => {
+                if !buckets.contains_key(bucket) {
+                    let (id, definition) = self.client.bucket_named(bucket).await?;
+                    buckets.insert(bucket.to_owned(), (id, definition.kind, definition.n));
+                }
+                (buckets[bucket], bytes)
+            }
+        };
+        let (id, kind, copies) = bucket;
+        let bytes = Bytes::copy_from_slice(bytes.as_bytes());
+        let partition = view.partition(Token::for_key(&id.0, &bytes));
+        let key = HistoryKey { name: name.to_owned(), copies, kind, as_register };
+        self.keys.entry(partition).or_default().insert(bytes, key);
+        Ok(())
+    }
+
+    /// Waits up to `limit` for convergence and returns the final state. Calls `wait` with the
+    /// pending condition about once a second.
+    ///
+    /// # Errors
+    /// A node does not return its status or data when the limit expires.
+    pub async fn until(
+        &self,
+        limit: Duration,
+        mut wait: impl FnMut(&str),
+    ) -> Result<FinalState, ConvergenceError> {
+        let deadline = self.started_at + limit;
+        loop {
+            let is_last = Instant::now() >= deadline;
+            let (hints, pending_reason) = match self.statuses().await {
+                Ok(statuses) => {
+                    let pending_reason = statuses.iter().find_map(|status| {
+                        Some(format!("{} {}", NodeId(status.node), pending_work(status)?))
+                    });
+                    (statuses.iter().map(hints).collect(), pending_reason)
+                }
+                Err(error) if is_last => return Err(error),
+                Err(error) => (Vec::new(), Some(error.to_string())),
+            };
+            let pending_reason = match pending_reason {
+                Some(reason) if !is_last => reason,
+                waiting => match self.scan().await {
+                    Err(error) if is_last || error.is_refusal() => return Err(error),
+                    Err(error) => error.to_string(),
+                    Ok(ReplicaScan { mut events, differing }) => {
+                        let differ = || format!("{differing} keys differ between their owners");
+                        match waiting.or_else(|| (differing > 0).then(differ)) {
+                            Some(reason) if !is_last => reason,
+                            pending_reason => {
+                                events.extend(hints);
+                                let after = self.started_at.elapsed();
+                                return Ok(FinalState { events, after, pending_reason });
+                            }
+                        }
+                    }
+                },
+            };
+            wait(&pending_reason);
+            sleep(POLL_INTERVAL.min(deadline.saturating_duration_since(Instant::now()))).await;
+        }
+    }
+
+    async fn statuses(&self) -> Result<Vec<NodeStatus>, ConvergenceError> {
+        let mut statuses = Vec::new();
+        for node in self.members() {
+            let status = self.client.status(node, REQUEST_TIMEOUT).await;
+            statuses.push(status.map_err(|error| ConvergenceError::Unreachable { node, error })?);
+        }
+        Ok(statuses)
+    }
+
+    /// Reads every key from every node.
+    async fn scan(&self) -> Result<ReplicaScan, ConvergenceError> {
+        let at_us = u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let mut scan =
+            ReplicaScan { events: vec![HistoryEvent::Converged { at_us }], differing: 0 };
+        for (partition, keys) in &self.keys {
+            let view = self.client.view();
+            let owners = view.owners(*partition);
+            // For each key: the first owner's state, and whether another owner differs.
+            let mut first: BTreeMap<&Bytes, (_, bool)> = BTreeMap::new();
+            for node in self.members() {
+                let rows = self.client.dump_all(node, partition.0, false, REQUEST_TIMEOUT).await;
+                let rows = rows.map_err(|error| ConvergenceError::DumpFailed { node, error })?;
+                let rows: BTreeMap<Bytes, Option<Bytes>> =
+                    rows.into_iter().map(|row| (row.key, row.state)).collect();
+                // read after the rows, so they cover collected rows
+                let mut watermarks = BTreeMap::new();
+                for (bytes, key) in keys {
+                    let state = rows.get(bytes);
+                    let is_owner = owners.first(key.copies).all().contains(&node);
+                    let shard = (key.copies, key.kind.is_collectable());
+                    let watermark = match watermarks.entry(shard) {
+                        Entry::Occupied(known) => known.into_mut(),
+                        Entry::Vacant(new) => {
+                            new.insert(self.fetch_watermark(node, key, bytes).await?)
+                        }
+                    };
+                    if is_owner || state.is_some() {
+                        scan.events.push(key.to_event(node, is_owner, state, watermark));
+                    }
+                    if is_owner {
+                        let own = (state.cloned(), watermark.clone());
+                        let (first_state, differs) =
+                            first.entry(bytes).or_insert((own.clone(), false));
+                        *differs |= *first_state != own;
+                    }
+                }
+            }
+            scan.differing += first.values().filter(|(_, differs)| *differs).count();
+        }
+        Ok(scan)
+    }
+
+    /// Returns the GC watermark that applies to a key on a node.
+    async fn fetch_watermark(
+        &self,
+        node: NodeId,
+        key: &HistoryKey,
+        bytes: &Bytes,
+    ) -> Result<GcWatermark, ConvergenceError> {
+        let bucket = key.name.split_once('/').map(|(bucket, _)| bucket.to_owned());
+        let options = Options { bucket, timeout: Some(REQUEST_TIMEOUT), ..Options::default() };
+        let residual = self.client.residual_records(node, bytes.clone(), &options).await;
+        Ok(residual.map_err(|error| ConvergenceError::DumpFailed { node, error })?.watermark)
+    }
+
+    fn members(&self) -> Vec<NodeId> {
+        self.client.view().members().iter().map(|member| member.id).collect()
+    }
+}
+
+fn hints(status: &NodeStatus) -> HistoryEvent {
+    HistoryEvent::Hints { node: status.node, count: status.hints }
+}
+
+/// Describes the work that a node must finish before the cluster can converge, if any.
+pub(crate) fn pending_work(status: &NodeStatus) -> Option<String> {
+    let NodeStatus {
+        starting_reason: waiting_for,
+        unverified_partitions,
+        unverified_keys,
+        hints,
+        ..
+    } = status;
+    if !waiting_for.is_empty() {
+        Some(format!("is not ready yet: {waiting_for}"))
+    } else if *hints > 0 {
+        Some(format!("has {hints} pending hints"))
+    } else if *unverified_partitions > 0 || *unverified_keys > 0 {
+        Some(format!(
+            "has {unverified_partitions} unverified partitions and {unverified_keys} \
+                 unverified keys"
+        ))
+    } else if status.quarantined_ranges > 0 {
+        Some(format!("has {} quarantined key ranges", status.quarantined_ranges))
+    } else {
+        None
+    }
+}
+
+impl HistoryKey {
+    /// Returns the event for a node's copy of this key. A missing row is a readable, empty state
+    /// whose context is the watermark.
+    fn to_event(
+        &self,
+        node: NodeId,
+        owner: bool,
+        row: Option<&Option<Bytes>>,
+        watermark: &GcWatermark,
+    ) -> HistoryEvent {
+        let state = match row {
+            None => Some(CrdtState::unknown(self.kind)),
+            Some(state) => state.as_ref().and_then(|state| CrdtState::decode(state).ok()),
+        };
+        let (node, key, readable) = (node.0, self.name.clone(), state.is_some());
+        let context = state
+            .as_ref()
+            .map(|state| convert::context_with_watermark(state.context(), watermark))
+            .unwrap_or_default();
+        if self.as_register {
+            let values = state.iter().flat_map(CrdtState::values);
+            let values =
+                values.map(|(dot, value)| (ValueCodec::decode(value), convert::dot(dot))).collect();
+            return HistoryEvent::Replica(RegisterReplica {
+                node,
+                key,
+                owner,
+                readable,
+                values,
+                context,
+            });
+        }
+        let digest = row.and_then(Option::as_ref).map_or(0, |bytes| digest(bytes));
+        let value_state = state.map(|state| convert::to_fields(&state.read(0), ValueCodec::decode));
+        let value_state = value_state.unwrap_or_default();
+        HistoryEvent::CrdtReplica(CrdtReplicaState {
+            node,
+            key,
+            owner,
+            readable,
+            digest,
+            fields: value_state,
+            context,
+        })
+    }
+}
+
+/// Returns a hash that is stable across processes.
+fn digest(bytes: &[u8]) -> u64 {
+    let hash = blake3::hash(bytes);
+    u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("32 bytes"))
+}
+
+/// Interval between convergence checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Timeout of one status request or one page of a dump.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

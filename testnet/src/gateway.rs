@@ -1,0 +1,185 @@
+//! The HTTP gateway of a testnet: an `atoll serve` process that runs next to the nodes.
+//!
+//! ```text
+//! http-tokens.toml    the access tokens
+//! http/
+//! ├── curl            a token for the testnet's user, in `curl -K` format
+//! ├── log             the gateway's log, appended
+//! ├── pid             while it runs
+//! └── url             the gateway's address, for `atoll console`
+//! ```
+//!
+//! The gateway's TCP port has the same number as n1's UDP port, so its URL never changes. It starts
+//! with `up` and stops with `down`. The nodes keep running if it fails to start.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    process::ExitStatus,
+    time::Duration,
+};
+
+use atoll_gateway::tokens::{self, TokenFile, TokensError};
+use atoll_wire::{BucketPattern, Right};
+use tokio::{net::TcpStream, process::Command};
+
+use crate::{
+    files::{self, FileError},
+    pid_file::PidFile,
+    poll, ports,
+    start::{self, Launcher},
+    state_dir::GATEWAY_URL_FILE,
+    testnet::{Testnet, TestnetOpenError},
+};
+
+/// The HTTP gateway of a testnet.
+#[derive(Clone, Debug)]
+pub struct TestnetGateway {
+    address: SocketAddr,
+    dir: PathBuf,
+    tokens: TokenFile,
+    /// The cluster profile. Its path also identifies the process by its command line.
+    profile: PathBuf,
+}
+
+/// An error from starting the gateway. The nodes are not affected.
+#[derive(Debug, thiserror::Error)]
+pub enum TestnetGatewayError {
+    /// Another process is listening on the port.
+    #[error(
+        "TCP port {port} is in use by another program; stop it and retry. To find it: ss \
+             -tlnp 'sport = :{port}'"
+    )]
+    PortTaken {
+        /// The port.
+        port: u16,
+    },
+    /// The process exited.
+    #[error("it exited with {status}: {}", last_lines.join("; "))]
+    Exited {
+        /// The exit status.
+        status: ExitStatus,
+        /// The last lines of its log.
+        last_lines: Vec<String>,
+    },
+    /// The process is running but did not start listening in time.
+    #[error("it did not listen within {} s", READY_TIMEOUT.as_secs())]
+    NotListening,
+    /// The access token cannot be created.
+    #[error(transparent)]
+    Tokens(#[from] TokensError),
+    /// Another command holds the testnet's lock.
+    #[error(transparent)]
+    Open(#[from] TestnetOpenError),
+    /// A file or process operation failed.
+    #[error(transparent)]
+    File(#[from] FileError),
+}
+
+impl TestnetGateway {
+    /// Returns a handle to the testnet's gateway, which need not be running.
+    #[must_use]
+    pub fn for_testnet(testnet: &Testnet) -> TestnetGateway {
+        let profile = testnet.profile();
+        TestnetGateway {
+            address: (Ipv4Addr::LOCALHOST, testnet.spec().first_port).into(),
+            dir: testnet.dir().join(DIR),
+            tokens: TokenFile::at(profile.with_file_name(tokens::TOKEN_FILE_NAME)),
+            profile,
+        }
+    }
+
+    /// Returns the base URL.
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("http://{}", self.address)
+    }
+
+    /// Returns the path of the `curl -K` file that contains an access token.
+    #[must_use]
+    pub fn curl(&self) -> PathBuf {
+        self.dir.join("curl")
+    }
+
+    /// Starts the gateway if it is not running, and waits until it listens. Set `restart` if the
+    /// nodes have new certificates, which a running gateway would not know.
+    ///
+    /// # Errors
+    /// See [`TestnetGatewayError`].
+    pub async fn open(
+        &self,
+        testnet: &Testnet,
+        launcher: &Launcher,
+        restart: bool,
+    ) -> Result<(), TestnetGatewayError> {
+        let _lock = testnet.lock(launcher.lock_limit()).await?;
+        if restart {
+            self.close(launcher.stop_limit).await?;
+        }
+        // The testnet may have been stopped before the lock was acquired.
+        if self.process().exists()? || !testnet.is_running()? {
+            return Ok(());
+        }
+        let port = self.address.port();
+        if !ports::is_free_for_tcp(port) {
+            return Err(TestnetGatewayError::PortTaken { port });
+        }
+        files::create_private_dir(&self.dir)?;
+        files::write(&testnet.dir().join(GATEWAY_URL_FILE), &self.url(), files::PUBLIC)?;
+        self.ensure_curl_token()?;
+        let mut command = Command::new(&launcher.program);
+        command.arg("--cluster").arg(&self.profile);
+        command.args(["serve", "--http", &self.address.to_string()]).current_dir(&self.dir);
+        let log = self.dir.join("log");
+        let (child, log_from) = start::spawn_detached(command, &log)?;
+        let mut child = child.map_err(FileError::context("start", &launcher.program))?;
+        self.process().record_child(&child)?;
+        let listens = async {
+            while TcpStream::connect(self.address).await.is_err() {
+                poll::pause().await;
+            }
+        };
+        tokio::select! { biased;
+            status = child.wait() => {
+                self.process().forget()?;
+                let status = status.map_err(FileError::context("wait for", &launcher.program))?;
+                Err(TestnetGatewayError::Exited { status, last_lines: start::last_lines(&log, log_from) })
+            }
+            () = listens => Ok(()),
+            () = tokio::time::sleep(READY_TIMEOUT) => Err(TestnetGatewayError::NotListening),
+        }
+    }
+
+    /// Stops the gateway after it has completed the requests in flight.
+    pub(crate) async fn close(&self, limit: Duration) -> Result<(), FileError> {
+        self.process().terminate(limit).await.map(|_| ())
+    }
+
+    /// Creates a token for all buckets and writes the curl file, unless both already exist.
+    fn ensure_curl_token(&self) -> Result<(), TestnetGatewayError> {
+        let is_known = self.tokens.load()?.iter().any(|grant| grant.name == TOKEN);
+        if is_known && self.curl().exists() {
+            return Ok(());
+        }
+        if is_known {
+            self.tokens.revoke(TOKEN)?;
+        }
+        let token =
+            self.tokens.create(TOKEN, Right::Write, vec![BucketPattern::all()], None, "")?;
+        let line = format!("header = \"Authorization: Bearer {token}\"\n");
+        Ok(files::write(&self.curl(), &line, files::SECRET)?)
+    }
+
+    fn process(&self) -> PidFile {
+        PidFile::new(self.dir.join("pid"), self.profile.clone())
+    }
+}
+
+/// The gateway's subdirectory in the testnet's directory.
+pub(crate) const DIR: &str = "http";
+
+/// The name of the testnet's access token.
+const TOKEN: &str = "testnet";
+
+/// Startup timeout. The gateway listens before it connects to a node, so this can be short.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);

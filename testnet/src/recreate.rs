@@ -1,0 +1,136 @@
+//! Creates a testnet for the cluster in a backup.
+//!
+//! The nodes keep their IDs but get new ports, because the original ports may be in use or on other
+//! machines. The remaining settings are derived from the view.
+
+use std::{net::SocketAddr, time::Duration};
+
+use atoll_pki::credentials as pki_credentials;
+use atoll_ring::{Member, NodeId, View};
+
+use crate::{
+    claim::claim,
+    credentials, files,
+    membership::{AddedNode, MembershipChanges},
+    node::TestnetNode,
+    ports::{self, BASE_PORT},
+    spec::{SpecError, TestnetSpec},
+    state_dir::StateDir,
+    testnet::{Testnet, TestnetLock},
+    up::{UpError, taken_by_others},
+};
+
+/// Creates a testnet with the members of `view` on free ports. The nodes have credentials but no
+/// data, and are not started.
+///
+/// # Errors
+/// A testnet with this name exists, or the cluster cannot be represented as a testnet.
+pub async fn recreate(
+    state_dir: &StateDir,
+    name: &str,
+    view: &View,
+) -> Result<(Testnet, TestnetLock), UpError> {
+    let (mut spec, mut changes) = derive_spec(name, view)?;
+    let dir = claim(state_dir, name, None)?;
+    let lock = TestnetLock::acquire(&dir, Duration::ZERO).await?;
+    if let Some(existing) = TestnetSpec::load(&dir)? {
+        let (written, requested) = (existing.cluster.to_string(), view.cluster().to_string());
+        let (name, option) = (name.to_owned(), "cluster");
+        return Err(SpecError::Contradiction { name, option, requested, saved: written }.into());
+    }
+    let nodes = spec.nodes + u32::try_from(changes.added.len()).expect("a testnet has few nodes");
+    let taken = taken_by_others(state_dir, name)?;
+    spec.first_port = ports::first_free(BASE_PORT, nodes, &taken, ports::is_unused)?;
+    let later = spec.first_port + u16::try_from(spec.nodes).expect("a testnet has few nodes");
+    for (port, added) in (later..).zip(&mut changes.added) {
+        added.port = port;
+    }
+    // The spec marks the testnet as existing, so it is written last to allow a retry.
+    changes.save(&dir)?;
+    let mut testnet = Testnet::new(dir.clone(), spec);
+    testnet.reload()?;
+    let addresses: Vec<(NodeId, SocketAddr)> =
+        testnet.nodes().iter().map(|node| (node.id, node.address)).collect();
+    let view = view.with_addresses(|id| {
+        addresses.iter().find(|(node, _)| *node == id).map(|(_, address)| *address)
+    });
+    pki_credentials::write_view(&dir, &view)?;
+    for node in testnet.nodes() {
+        files::create_private_dir(node.dir())?;
+        if testnet.membership_changes().was_added(node.id) {
+            pki_credentials::write_view(node.dir(), &view)?;
+        }
+    }
+    credentials::create_cluster_files(&testnet)?;
+    credentials::issue(&testnet)?;
+    // An empty data directory must count as data loss.
+    testnet.nodes().iter().try_for_each(TestnetNode::mark_was_ready)?;
+    testnet.spec().save(&dir)?;
+    Ok((testnet, lock))
+}
+
+/// Derives an initial spec and membership changes that result in the members of `view`.
+fn derive_spec(name: &str, view: &View) -> Result<(TestnetSpec, MembershipChanges), SpecError> {
+    let was_member = |id: &u32| {
+        let id = NodeId(*id);
+        view.member(id).is_some() || view.removed_since(id).is_some()
+    };
+    let nodes = u32::try_from((1..).take_while(was_member).count()).expect("ids have 32 bits");
+    let (first, later): (Vec<&Member>, Vec<&Member>) =
+        view.members().iter().partition(|member| member.id.0 <= nodes);
+    let zones_fit = |zones: &u32| {
+        first.iter().all(|member| member.zone == format!("z{}", (member.id.0 - 1) % zones + 1))
+    };
+    let spec = TestnetSpec::from_view(name, view, nodes, (1..=nodes).find(zones_fit).unwrap_or(1))?;
+    let added = |member: &Member| AddedNode { node: member.id, port: 0, zone: member.zone.clone() };
+    let changes = MembershipChanges {
+        added: later.into_iter().map(added).collect(),
+        gone: (1..=nodes).map(NodeId).filter(|id| view.member(*id).is_none()).collect(),
+        adding: None,
+    };
+    Ok((spec, changes))
+}
+
+#[cfg(test)]
+mod tests {
+    use atoll_ring::{ClusterId, MemberState, Partitions};
+
+    use super::*;
+
+    fn view(members: &[(u32, &str)]) -> View {
+        let member = |(id, zone): &(u32, &str)| Member {
+            id: NodeId(*id),
+            incarnation: 2,
+            address: ([10, 0, 0, 1], u16::try_from(*id).unwrap()).into(),
+            zone: (*zone).into(),
+            weight: 1,
+            state: MemberState::Active,
+        };
+        let partitions = Partitions::new(16).unwrap();
+        let members = members.iter().map(member).collect();
+        View::create(ClusterId([7; 16]), partitions, 2, members).unwrap().0
+    }
+
+    #[tokio::test]
+    async fn recreated_nodes_keep_ids_and_zones_on_local_ports() {
+        let dir = tempfile::tempdir().unwrap();
+        let state_dir = StateDir::at(dir.path()).unwrap();
+        let view = view(&[(1, "z1"), (2, "z2"), (3, "z1"), (7, "rack")]);
+        let (testnet, lock) = recreate(&state_dir, "again", &view).await.unwrap();
+        let nodes = testnet.nodes();
+        let names: Vec<String> =
+            nodes.iter().map(|node| format!("{} {}", node.id, node.zone)).collect();
+        assert_eq!(names, ["n1 z1", "n2 z2", "n3 z1", "n7 rack"]);
+        assert!(nodes.iter().all(|node| node.address.ip().is_loopback()));
+        assert!(nodes.iter().all(|node| node.dir().join("node.pem").is_file()));
+        drop(lock);
+        assert_eq!(Testnet::open(&state_dir, Some("again")).unwrap().nodes().len(), 4);
+        assert!(recreate(&state_dir, "again", &view).await.is_err(), "it already exists");
+    }
+
+    #[test]
+    fn view_with_fewer_initial_nodes_than_replicas_is_rejected() {
+        let error = derive_spec("x", &view(&[(1, "z1"), (7, "z1")])).unwrap_err();
+        assert!(matches!(error, SpecError::Replicas { replicas: 2, nodes: 1 }), "{error}");
+    }
+}
