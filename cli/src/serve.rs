@@ -31,7 +31,7 @@ const HTTP_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST)
 ///
 /// The HTTP gateway serves keys, buckets and cluster status as JSON or raw bytes, Prometheus
 /// metrics at /metrics and an OpenAPI description at /openapi.json. The Redis gateway (--redis)
-/// supports strings, counters, sets, hashes and sorted sets; see docs/redis.md. Clients
+/// supports strings, counters, sets, hashes and sorted sets; see docs/develop/redis.md. Clients
 /// authenticate with an API token. On Ctrl-C or SIGTERM, requests in progress are allowed to
 /// finish.
 #[derive(ClapArgs)]
@@ -230,12 +230,11 @@ async fn listen(
     let Some(address) = address else { return Ok(None) };
     if !has_tls && !address.ip().is_loopback() {
         let message = format!(
-            "cannot listen on {address} without TLS: other hosts could intercept tokens and \
-                 values"
+            "cannot listen on {address} without TLS: other hosts could intercept tokens and values"
         );
         let hint = format!(
-            "pass --cert FILE --key FILE, or use --{scheme} 127.0.0.1:{} behind a reverse \
-                 proxy with TLS; see docs/{scheme}.md",
+            "pass --cert FILE --key FILE, or use --{scheme} 127.0.0.1:{} behind a reverse proxy \
+             with TLS; see docs/develop/{scheme}.md",
             address.port()
         );
         return Err(CliError::refused(message).hint(hint));
@@ -259,7 +258,7 @@ fn token(command: TokenCommand, cluster: Option<&str>, format: OutputFormat) -> 
             let file = token_file(location.tokens, cluster)?;
             let names = buckets.split(',').map(str::trim).filter(|name| !name.is_empty());
             let buckets: Vec<BucketPattern> =
-                names.map(str::parse).collect::<CliResult<_, _>>().map_err(CliError::refused)?;
+                names.map(str::parse).collect::<Result<_, _>>().map_err(CliError::refused)?;
             let until = lifetime.map(|lifetime| {
                 let until = SystemTime::now().checked_add(lifetime);
                 until.ok_or_else(|| {

@@ -65,7 +65,7 @@ has them. If a whole cluster is restored without its old data, only operators ar
 
 The backup is verified first. Existing data is never overwritten: the command fails unless
 --set-aside is given, which moves it to another directory. Each host needs only its node's backup
-file, backup.toml and view.json. See docs/backup.md.")]
+file, backup.toml and view.json. See docs/operate/backup.md.")]
 pub struct RestoreArgs {
     /// Backup directory
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
@@ -99,7 +99,7 @@ pub struct RestoreArgs {
 }
 
 /// Parses a revision, a log offset or a fencing token, and returns the revision.
-fn parse_revision(text: &str) -> CliResult<u64, String> {
+fn parse_revision(text: &str) -> Result<u64, String> {
     let number: u64 = text.parse().map_err(|_| "expected a non-negative integer".to_owned())?;
     let revision = LockNumber::revision_of(number).unwrap_or(number);
     let max = MinRevision::REVISION_MAX - MinRevision::RESTORE_GAP;
@@ -187,7 +187,7 @@ async fn check_peers(
                 RestoreScope::Cluster => Ok(AccessControl::default()),
                 RestoreScope::OneNode => Err(refused("no other node is reachable".into()).hint(
                     "start the other nodes first; if every node is lost, restore each with \
-                         --whole-cluster",
+                     --whole-cluster",
                 )),
             };
         }
@@ -236,8 +236,8 @@ pub fn verify(set: &BackupSet, files: FileSelection) -> CliResult<()> {
     }
     let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
     Err(refused(problems.join("\n  ")).hint(
-        "use another copy of this backup or an earlier backup; docs/backup.md explains how \
-             to salvage it",
+        "use another copy of this backup or an earlier backup; docs/operate/backup.md explains \
+         how to salvage it",
     ))
 }
 
@@ -330,8 +330,8 @@ pub fn print_result(
         && min_revisions().any(|raised| !raised.is_recorded_in_backup)
     {
         output::warn(format_args!(
-            "cannot record the minimum revision in the backup directory; if you restore \
-                 this cluster again on other hosts, pass --highest-revision {minimum}"
+            "cannot record the minimum revision in the backup directory; if you restore this \
+             cluster again on other hosts, pass --highest-revision {minimum}"
         ));
     }
     let access =
@@ -375,7 +375,7 @@ fn restore_error(node: NodeId, error: &RestoreError) -> CliError {
         )),
         RestoreError::Address { .. } => failed.hint(
             "correct `listen`; to move the cluster to new addresses, see `atoll cluster \
-                 credentials --help`",
+             credentials --help`",
         ),
         RestoreError::DataExists { .. } => {
             failed.hint("rerun with --set-aside to move the existing data to another directory")
@@ -385,7 +385,7 @@ fn restore_error(node: NodeId, error: &RestoreError) -> CliError {
         }
         RestoreError::MinRevisionRecord { .. } => failed.hint(
             "remove that file, and pass the highest revision or token issued with \
-                 --highest-revision",
+             --highest-revision",
         ),
         RestoreError::Directory(DirectoryError::Format { .. }) => failed,
         RestoreError::Directory(_) => failed.hint(format!("stop {node} and retry")),

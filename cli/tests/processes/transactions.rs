@@ -154,9 +154,9 @@ fn receipt_lists_proposer_with_slow_disk_as_contacted() {
     assert!(receipt.contains("linearizable") && !receipt.contains("not contacted"), "{receipt}");
 }
 
-/// Returns the first shell recipe that follows the text `after` in the strong-bucket documentation.
+/// Returns the first shell recipe that follows the text `after` in `docs/develop/recipes.md`.
 fn recipe(after: &str) -> String {
-    let text = include_str!("../../../docs/strong.md");
+    let text = include_str!("../../../docs/develop/recipes.md");
     let text = &text[text
         .find(after)
         .unwrap_or_else(|| panic!("the documentation does not contain {after}"))..];
@@ -193,7 +193,7 @@ fn leader_election_and_configuration_recipes_work() {
         .expect("writable");
     std::fs::write(&config, "port = 80").expect("writable");
 
-    let lead = recipe("**Leader election**").replace("--wait", "--wait --ttl 2s");
+    let lead = recipe("### Leader election").replace("--wait", "--wait --ttl 2s");
     let lead = lead.replace("./lead.sh", "sh ./lead \"$1\"");
     let mut candidates: Vec<Child> =
         ["1", "2"].iter().map(|name| spawn_recipe(&testnet, dir.path(), &lead, &[name])).collect();
@@ -211,7 +211,7 @@ fn leader_election_and_configuration_recipes_work() {
     assert_ne!(leader_log()[0], leader_log()[1]);
     candidates.into_iter().for_each(terminate);
 
-    let script = recipe("**Configuration**").replace("pkill -HUP -x app", "touch notified");
+    let script = recipe("### Configuration reload").replace("pkill -HUP -x app", "touch notified");
     let program = spawn_recipe(&testnet, dir.path(), &script, &[]);
     testnet.ok(&["put", "app.toml", "port = 81", "--bucket", "settings"]);
     until("the program is notified", || dir.path().join("notified").exists());
@@ -231,10 +231,10 @@ fn queue_recipe_processes_each_job_once_despite_killed_worker() {
     let testnet = with_buckets(15_900);
     let dir = tempfile::tempdir().expect("a directory");
     let work = "#!/bin/sh\natoll put \"done/$1\" \"$2 by $ATOLL_LOCK_TOKEN\" --bucket logs \
-             --if-absent || [ $? = 8 ]\n";
+                --if-absent || [ $? = 8 ]\n";
     std::fs::write(dir.path().join("work"), work).expect("writable");
     let script =
-        recipe("**A queue**").replace("./work", "sh ./work").replace("--wait", "--wait --ttl 2s");
+        recipe("### Work queue").replace("./work", "sh ./work").replace("--wait", "--wait --ttl 2s");
     let start = |share: u32| spawn_recipe(&testnet, dir.path(), &script, &[&share.to_string()]);
     let mut workers: Vec<Child> = (0..4).chain([1]).map(start).collect();
     let all = BTreeMap::from_iter((1..=24).map(|n| (n, format!("job {n}"))));

@@ -78,7 +78,7 @@ pub use session::{
 pub use transaction::Transaction;
 pub use watch::Watch;
 
-/// The example in README.md is compiled as a test.
+/// The examples in the manual are compiled as tests.
 #[cfg(doctest)]
-#[doc = include_str!("../../../README.md")]
-struct Readme;
+#[doc = include_str!("../../../docs/develop/rust.md")]
+struct Manual;

@@ -1,5 +1,5 @@
-//! The Redis gateway: RESP2 and RESP3 on top of the Rust client. See `docs/redis.md` for the
-//! manual.
+//! The Redis gateway: RESP2 and RESP3 on top of the Rust client. See `docs/develop/redis.md` for
+//! the manual.
 //!
 //! ```text
 //!  connection.rs   buffers and pipelining; protocol.rs reads commands, reply.rs writes replies

@@ -36,11 +36,24 @@ enum MetricType {
     Histogram,
 }
 
+impl MetricType {
+    fn as_str(self) -> &'static str {
+        match self {
+            MetricType::Counter => "counter",
+            MetricType::Gauge => "gauge",
+            MetricType::Histogram => "histogram",
+        }
+    }
+}
+
 /// The data from which a node's metrics are computed.
 struct MetricSource<'a> {
     status: &'a NodeStatus,
     cluster: &'a ClusterStatus,
 }
+
+/// The help text of `atoll_up`, the only metric that an unreachable node has.
+const UP_HELP: &str = "Whether the node is reachable.";
 
 const METRICS: &[Metric] = &[
     gauge("atoll_build_info", "Version of the node; the value is always 1.", |it, out| {
@@ -84,8 +97,8 @@ const METRICS: &[Metric] = &[
     ),
     gauge(
         "atoll_compared_age_seconds",
-        "Time since every partition was last in sync with another owner; absent if that has \
-             not happened yet.",
+        "Time since every partition was last in sync with another owner; absent if that has not \
+         happened yet.",
         |it, out| {
             if it.status.compared_ms_ago != u64::MAX {
                 out.add_unlabeled(seconds(it.status.compared_ms_ago));
@@ -156,8 +169,7 @@ const METRICS: &[Metric] = &[
     ),
     gauge(
         "atoll_unverified_keys",
-        "Keys for which the node does not count toward quorums because their records were \
-             corrupt.",
+        "Keys for which the node does not count toward quorums because their records were corrupt.",
         |it, out| out.add_unlabeled(it.status.unverified_keys),
     ),
     gauge(
@@ -206,6 +218,12 @@ const METRICS: &[Metric] = &[
         out.add_unlabeled(Duration::from_micros(it.status.cpu_micros).as_secs_f64());
     }),
 ];
+
+/// Returns the name, the Prometheus type and the help text of every metric.
+pub fn metric_descriptions() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
+    let metrics = METRICS.iter().map(|metric| (metric.name, metric.kind.as_str(), metric.help));
+    [("atoll_up", "gauge", UP_HELP)].into_iter().chain(metrics)
+}
 
 const fn gauge(
     name: &'static str,
@@ -309,15 +327,10 @@ fn text(cluster: &ClusterStatus, requested_node: Option<NodeId>) -> String {
     let up = nodes.clone().map(|report| {
         format!("atoll_up{{node=\"{}\"}} {}\n", report.member.id, u8::from(report.status.is_some()))
     });
-    let mut text =
-        "# HELP atoll_up Whether the node is reachable.\n# TYPE atoll_up gauge\n".to_owned();
+    let mut text = format!("# HELP atoll_up {UP_HELP}\n# TYPE atoll_up gauge\n");
     text.extend(up);
     for Metric { name, kind, help, read } in METRICS {
-        let kind = match kind {
-            MetricType::Counter => "counter",
-            MetricType::Gauge => "gauge",
-            MetricType::Histogram => "histogram",
-        };
+        let kind = kind.as_str();
         text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
         for status in nodes.clone().filter_map(|report| report.status.as_ref()) {
             let node = NodeId(status.node).to_string();
@@ -392,11 +405,12 @@ mod tests {
         assert_eq!(samples.lines, "atoll_x{node=\"n1\",version=\"a\\\"b\\\\c\\nd\"} 1\n");
     }
 
-    /// The alerts and the dashboard in `docs/monitoring` are edited by hand.
+    /// The alerts and the dashboard in `docs/operate/monitoring` are edited by hand.
     #[test]
     fn monitoring_files_name_only_existing_metrics() {
         for file in ["alerts.yml", "alerts_test.yml", "grafana.json"] {
-            let path = format!("{}/../../docs/monitoring/{file}", env!("CARGO_MANIFEST_DIR"));
+            let path =
+                format!("{}/../../docs/operate/monitoring/{file}", env!("CARGO_MANIFEST_DIR"));
             let text = std::fs::read_to_string(path).expect("the file exists");
             let names: Vec<&str> = text
                 .split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_')
@@ -405,7 +419,7 @@ mod tests {
                 .collect();
             assert!(!names.is_empty(), "{file} names no metric");
             for name in names {
-                let exists = name == "atoll_up" || METRICS.iter().any(|metric| metric.name == name);
+                let exists = metric_descriptions().any(|(metric, ..)| metric == name);
                 assert!(exists, "{file} names the unknown metric `{name}`");
             }
         }

@@ -20,7 +20,7 @@ pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 
 /// The status and title of each error that the gateway generates. Cluster errors use the cluster's
 /// error codes.
-pub(crate) const GATEWAY_PROBLEMS: &[(u16, &str)] = &[
+pub const GATEWAY_PROBLEMS: &[(u16, &str)] = &[
     (400, "bad request"),
     (401, "no token"),
     (401, "unknown token"),
@@ -184,7 +184,8 @@ fn status(error: &RequestError) -> StatusCode {
     }
 }
 
-pub(crate) fn status_for_code(code: ErrorCode) -> StatusCode {
+/// Returns the HTTP status with which the gateway reports an error code.
+pub fn status_for_code(code: ErrorCode) -> StatusCode {
     use ErrorCode as E;
     match code {
         E::BadQuorum
@@ -265,17 +266,6 @@ mod tests {
         assert_eq!(refused.headers[header::RETRY_AFTER], "2", "1200 ms, rounded up");
         let timed_out = RequestError::TimedOut { node: "n1".into(), ms: 1000 };
         assert!(HttpProblem::from_error(RequestKind::Write, &timed_out).headers.is_empty());
-    }
-
-    #[test]
-    fn each_error_is_documented_with_its_status() {
-        let table = include_str!("../../../../docs/design.md");
-        for code in ErrorCode::ALL {
-            let (prefix, status) = (format!("| {} | ", code.number()), status_for_code(*code));
-            let end = format!(" | {} |", status.as_u16());
-            let has_row = table.lines().any(|row| row.starts_with(&prefix) && row.ends_with(&end));
-            assert!(has_row, "no row for {code:?} with status {status}");
-        }
     }
 
     #[test]

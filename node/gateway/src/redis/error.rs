@@ -32,7 +32,7 @@ impl RedisError {
 
     /// Creates the error for a request that Redis supports but Atoll does not.
     pub(crate) fn unsupported(reason: impl Display) -> RedisError {
-        format!("ERR ATOLL {reason}; see docs/redis.md").into()
+        format!("ERR ATOLL {reason}; see docs/develop/redis.md").into()
     }
 
     pub(crate) fn too_large() -> RedisError {

@@ -37,7 +37,7 @@ pub(super) fn eval(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespRep
         },
         _ => Err(RedisError::new(
             "NOSCRIPT Atoll does not run Lua and supports only the lock scripts in \
-                 docs/redis.md; use WATCH and MULTI",
+             docs/develop/redis.md; use WATCH and MULTI",
         )),
     };
     is_done.map(RespReply::from)

@@ -183,7 +183,7 @@ pub(super) fn find(name: &[u8]) -> RedisResult<&'static CommandSpec> {
                 RedisError::unsupported(format!("{name} is not supported: {reason}"))
             }
             None => format!(
-                "ERR unknown command '{name}'; see docs/redis.md for the supported commands"
+                "ERR unknown command '{name}'; see docs/develop/redis.md for the supported commands"
             )
             .into(),
         }
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn manual_lists_every_command() {
-        let manual = include_str!("../../../../../docs/redis.md");
+        let manual = include_str!("../../../../../docs/develop/redis.md");
         let argv: Vec<&str> = manual.split([' ', '`', ',']).collect();
         let refused = UNSUPPORTED.iter().flat_map(|(_, names)| names.split(' '));
         for name in COMMANDS.iter().map(|command| command.name).chain(refused) {
@@ -227,8 +227,9 @@ mod tests {
     /// and edits none if it fails or is declared as a read.
     #[test]
     fn commands_access_only_their_declared_keys() {
-        let argv = "0 1 2 0 1 2 0 1 2 -1 -3 a  9223372036854775807 -9223372036854775808 inf -inf nan (1 [a - + * NX XX GT \
-                     GET EX PXAT KEEPTTL IFEQ LIMIT COUNT MATCH WITHVALUES WITHSCORES BYSCORE BYLEX REV INCR CH";
+        let argv = "0 1 2 0 1 2 0 1 2 -1 -3 a  9223372036854775807 -9223372036854775808 inf -inf \
+                    nan (1 [a - + * NX XX GT GET EX PXAT KEEPTTL IFEQ LIMIT COUNT MATCH WITHVALUES \
+                    WITHSCORES BYSCORE BYLEX REV INCR CH";
         let argv: Vec<&str> = argv.split(' ').collect();
         let mut rng = SmallRng::seed_from_u64(1);
         let mut stored = HashMap::new();

@@ -14,8 +14,9 @@ tests:
         exp_alerts:
           - exp_labels: {node: n3, severity: page}
             exp_annotations:
-              summary: "n3 does not answer"
-              remedy: "Start it again. If its disk is gone: atoll cluster leave --dead"
+              summary: "n3 is unreachable"
+              remedy: >-
+                Restart the node. If its disk is lost, remove it with `atoll cluster leave --dead`.
   - interval: 1m
     input_series:
       - series: 'atoll_partitions_without_majority{node="n3"}'
@@ -29,23 +30,23 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
-              summary: "some partitions have too few owners for requests with a quorum"
-              remedy: "Bring the nodes back that are down: atoll status names them"
+              summary: "Some partitions have lost the majority of their replicas"
+              remedy: "Restart the nodes that `atoll status` reports as unreachable."
   - interval: 1m
     input_series:
       - series: 'atoll_writable{node="n3"}'
         values: '1 0x5'
     alert_rule_test:
       - eval_time: 0m
-        alertname: AtollNotWritable
+        alertname: AtollNodeReadOnly
         exp_alerts: []
       - eval_time: 3m
-        alertname: AtollNotWritable
+        alertname: AtollNodeReadOnly
         exp_alerts:
           - exp_labels: {node: n3, severity: page}
             exp_annotations:
-              summary: "n3 takes no writes"
-              remedy: "Its disk is nearly full: delete something, or give it room"
+              summary: "n3 is read-only"
+              remedy: "Free disk space on the node or enlarge its disk."
   - interval: 1m
     input_series:
       - series: 'atoll_requests_unmet_total{node="n3"}'
@@ -54,64 +55,65 @@ tests:
         values: '0+600x20'
     alert_rule_test:
       - eval_time: 0m
-        alertname: AtollRequestsUnmet
+        alertname: AtollHighQuorumFailureRate
         exp_alerts: []
       - eval_time: 15m
-        alertname: AtollRequestsUnmet
+        alertname: AtollHighQuorumFailureRate
         exp_alerts:
           - exp_labels: {node: n3, severity: page}
             exp_annotations:
-              summary: "more than one in a hundred requests at n3 was not answered as asked"
-              remedy: "atoll status says who is away or slow"
+              summary: "More than 1% of the requests on n3 miss their quorum or time out"
+              remedy: "Run `atoll status` to find unreachable or slow nodes."
   - interval: 1m
     input_series:
       - series: 'atoll_hints{node="n3",peer="n1"}'
         values: '0 7x20'
     alert_rule_test:
       - eval_time: 0m
-        alertname: AtollHintsWait
+        alertname: AtollHintsPending
         exp_alerts: []
       - eval_time: 15m
-        alertname: AtollHintsWait
+        alertname: AtollHintsPending
         exp_alerts:
           - exp_labels: {node: n3, severity: ticket}
             exp_annotations:
-              summary: "n3 has kept writes for other nodes for more than ten minutes"
-              remedy: "Bring those nodes back: atoll status names them"
+              summary: "n3 has had undelivered hints for more than 10 minutes"
+              remedy: "Restart the nodes that `atoll status` reports as unreachable."
   - interval: 1m
     input_series:
       - series: 'atoll_compared_age_seconds{node="n3"}'
         values: '1 301x20'
     alert_rule_test:
       - eval_time: 0m
-        alertname: AtollNotCompared
+        alertname: AtollAntiEntropyLagging
         exp_alerts: []
       - eval_time: 10m
-        alertname: AtollNotCompared
+        alertname: AtollAntiEntropyLagging
         exp_alerts:
           - exp_labels: {node: n3, severity: ticket}
             exp_annotations:
-              summary: "n3 has not known for five minutes whether it holds the same as the others"
-              remedy: "atoll repair status shows which partitions"
+              summary: "Anti-entropy on n3 is more than 5 minutes behind"
+              remedy: "Run `atoll repair status` to list the affected partitions."
   - interval: 1m
     input_series:
-      - series: 'atoll_partitions_in_doubt{node="n3"}'
+      - series: 'atoll_unverified_partitions{node="n3"}'
         values: '0 5x30'
       - series: 'atoll_quarantined_ranges{node="n3"}'
         values: '0x30'
-      - series: 'atoll_keys_in_doubt{node="n3"}'
+      - series: 'atoll_unverified_keys{node="n3"}'
         values: '0x30'
     alert_rule_test:
       - eval_time: 0m
-        alertname: AtollInDoubt
+        alertname: AtollUnverifiedData
         exp_alerts: []
       - eval_time: 20m
-        alertname: AtollInDoubt
+        alertname: AtollUnverifiedData
         exp_alerts:
           - exp_labels: {node: n3, severity: ticket}
             exp_annotations:
-              summary: "n3 has lost something and could not be compared with all others for a quarter of an hour"
-              remedy: "Bring the other owners back, or decide that what is left is all: atoll repair run --accept-loss"
+              summary: "n3 has had unverified or quarantined data for 15 minutes"
+              remedy: >-
+                Restart the other replicas. If they are lost, see `atoll repair run --accept-loss`.
   - interval: 1m
     input_series:
       - series: 'atoll_disk_free_bytes{node="n3"}'
@@ -125,35 +127,36 @@ tests:
         exp_alerts:
           - exp_labels: {node: n3, severity: ticket}
             exp_annotations:
-              summary: "the disk of n3 is full within a day, if it goes on like this"
-              remedy: "Give it room, or add nodes: atoll cluster token"
+              summary: "The disk of n3 is predicted to fill within 24 hours"
+              remedy: "Enlarge the disk, or add nodes with `atoll cluster invite`."
   - interval: 1m
     input_series:
       - series: 'atoll_certificate_expiry_timestamp_seconds{node="n3"}'
         values: '86400x120'
     alert_rule_test:
       - eval_time: 0m
-        alertname: AtollCertificateEnds
+        alertname: AtollCertificateExpiring
         exp_alerts: []
       - eval_time: 90m
-        alertname: AtollCertificateEnds
+        alertname: AtollCertificateExpiring
         exp_alerts:
           - exp_labels: {node: n3, severity: ticket}
             exp_annotations:
-              summary: "the certificate of n3 ends within two weeks"
-              remedy: "atoll cluster renew"
+              summary: "The certificate of n3 expires within 14 days"
+              remedy: "Renew the certificate with `atoll cluster renew`."
   - interval: 1m
     input_series:
       - series: 'atoll_clock_offset_seconds{node="n3"}'
         values: '0 -0.3x20'
     alert_rule_test:
       - eval_time: 0m
-        alertname: AtollClockOff
+        alertname: AtollClockSkew
         exp_alerts: []
       - eval_time: 10m
-        alertname: AtollClockOff
+        alertname: AtollClockSkew
         exp_alerts:
           - exp_labels: {node: n3, severity: ticket}
             exp_annotations:
-              summary: "the clock of n3 is a quarter of a second from the others"
-              remedy: "Mend its time synchronization: at half a second it takes no more writes for lww buckets"
+              summary: "The clock of n3 is more than 250 ms from the cluster median"
+              remedy: >-
+                Check time synchronization. By default, a node rejects lww writes at 500 ms.
