@@ -18,6 +18,7 @@ use futures_util::FutureExt as _;
 pub mod stdio; // must come first: its macros replace the panicking ones from std
 
 mod bucket;
+mod causality;
 pub mod change;
 pub mod cluster;
 mod console;

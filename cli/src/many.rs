@@ -98,7 +98,7 @@ pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -
     let document = object! { schema: "atoll.mget/v1", keys: documents.collect::<Vec<_>>() };
     let rows = keyed().flat_map(|(key, outcome)| read_rows(key, outcome, format));
     output::table(format, &document, &["KEY", "VALUE"], rows, "");
-    let is_missing = |outcome: &CliResult<ReadReply, _>| {
+    let is_missing = |outcome: &Result<ReadReply, _>| {
         outcome.as_ref().is_ok_and(|read| read.reading.is_absent())
     };
     let missing = outcomes.iter().filter(|outcome| is_missing(outcome)).count();
@@ -155,8 +155,8 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -
     let keyed = || pairs.iter().map(|(key, _)| key).zip(&outcomes);
     let documents = keyed().map(|(key, outcome)| write_document(key, outcome));
     let document = object! { schema: "atoll.mput/v1", keys: documents.collect::<Vec<_>>() };
-    let rows = keyed().map(|(key, outcome)| write_row(key, outcome));
-    output::table(format, &document, &["KEY", "STORED AS"], rows, "");
+    let rows = keyed().map(|(key, outcome)| write_row(key, outcome, format));
+    output::table(format, &document, &["KEY", "RESULT"], rows, "");
     let receipts =
         outcomes.iter().map(|outcome| outcome.as_ref().ok().map(|written| &written.receipt));
     print_receipts(
@@ -185,7 +185,7 @@ fn print_receipts<'a>(
     }
 }
 
-fn read_document(key: &ByteName, outcome: &CliResult<ReadReply, RequestError>) -> impl Serialize {
+fn read_document(key: &ByteName, outcome: &Result<ReadReply, RequestError>) -> impl Serialize {
     let read = outcome.as_ref().ok();
     let found = read.map(|read| value_fields(&read.reading)).unwrap_or_default();
     object! {
@@ -197,7 +197,7 @@ fn read_document(key: &ByteName, outcome: &CliResult<ReadReply, RequestError>) -
     }
 }
 
-fn write_document(key: &ByteName, outcome: &CliResult<WriteReply, RequestError>) -> impl Serialize {
+fn write_document(key: &ByteName, outcome: &Result<WriteReply, RequestError>) -> impl Serialize {
     let written = outcome.as_ref().ok();
     object! {
         key,
@@ -214,7 +214,7 @@ fn write_document(key: &ByteName, outcome: &CliResult<WriteReply, RequestError>)
 /// none for an error, which a script could mistake for a value.
 fn read_rows(
     key: &ByteName,
-    outcome: &CliResult<ReadReply, RequestError>,
+    outcome: &Result<ReadReply, RequestError>,
     format: OutputFormat,
 ) -> Vec<Vec<String>> {
     let values = match outcome {
@@ -233,10 +233,15 @@ fn read_rows(
     values.into_iter().map(|value| cells![key, value]).collect()
 }
 
-fn write_row(key: &ByteName, outcome: &CliResult<WriteReply, RequestError>) -> Vec<String> {
+fn write_row(
+    key: &ByteName,
+    outcome: &Result<WriteReply, RequestError>,
+    format: OutputFormat,
+) -> Vec<String> {
     let stored = match outcome {
         Ok(written) => match &written.receipt.consensus {
             Some(agreement) => format!("revision {}", agreement.revision),
+            None if format == OutputFormat::Table => "OK".into(),
             None => written.dot.to_string(),
         },
         Err(error) => format!("error: {error} ({})", error.effect()),
@@ -274,7 +279,7 @@ fn name(input: &[u8]) -> CliResult<ByteName> {
 fn lines() -> CliResult<Vec<Vec<u8>>> {
     let lines = std::io::stdin().lock().split(b'\n').take(KEYS_MAX + 1);
     let mut lines: Vec<Vec<u8>> = lines
-        .collect::<CliResult<_, _>>()
+        .collect::<Result<_, _>>()
         .map_err(|error| CliError::refused(format!("cannot read stdin: {error}")))?;
     for line in &mut lines {
         line.pop_if(|last| *last == b'\r');

@@ -116,7 +116,7 @@ async fn read_context(session: &SessionClient, key: &[u8]) -> CliResult<Option<C
     Ok(pre_read.context)
 }
 
-/// Prints the result of a write.
+/// Prints the result of a write. Table output includes the dot only if it is verbose.
 ///
 /// # Errors
 /// Fails if the output cannot be written. The write itself has succeeded.
@@ -140,14 +140,15 @@ pub fn show(
         None => {
             let (dot, context) = (&written.dot, context_text(&written.context));
             let after = written.after.as_ref().map(summary).unwrap_or_default();
-            (format!("{action} `{key}` as {dot}{after}"), format!("{dot}\t{context}"))
+            let version = if output_options.verbose { format!(" as {dot}") } else { "".into() };
+            (format!("{action} `{key}`{version}{after}"), format!("{dot}\t{context}"))
         }
     };
     output::print_result(
         output_options.format,
         &key::written(schema, key, written),
         plain,
-        &description,
+        format_args!("OK: {description}"),
     );
     receipt::print(RequestClass::Write, &written.receipt, output_options);
     stdio::check_output(description)

@@ -5,6 +5,7 @@ use atoll_output::{key, reading::format_timestamp};
 use data_encoding::{BASE64, DecodeError};
 
 use crate::{
+    causality,
     exit::{CliError, CliResult, Exit},
     name::ByteName,
     output::{self, OutputFormat, cells},
@@ -26,7 +27,10 @@ pub fn show(
     match format {
         OutputFormat::Json => output::json(&key::read(schema, name, read)),
         OutputFormat::Plain => lines(&read.reading).iter().for_each(|line| println!("{line}")),
-        OutputFormat::Table => table(&read.reading),
+        OutputFormat::Table => table(&read.reading, output_options.verbose),
+    }
+    if output_options.verbose && format != OutputFormat::Json {
+        causality::clock_lines(read).iter().for_each(|line| eprintln!("\x1b[2m{line}\x1b[0m"));
     }
     receipt::print(RequestClass::Read, &read.receipt, output_options);
     if !is_absent {
@@ -108,11 +112,11 @@ fn lines(reading: &ReadValue) -> Vec<String> {
     }
 }
 
-fn table(reading: &ReadValue) {
+fn table(reading: &ReadValue, with_versions: bool) {
     match reading {
         ReadValue::Register(siblings) if siblings.len() > 1 => {
-            siblings_table(siblings);
-            println!("{} siblings; the next put replaces all of them", siblings.len());
+            siblings_table(siblings, with_versions);
+            println!("{} siblings, written concurrently; a put replaces them all", siblings.len());
         }
         ReadValue::Register(siblings) => {
             siblings.iter().for_each(|sibling| println!("{}", display_value(&sibling.value)));
@@ -137,14 +141,25 @@ fn table(reading: &ReadValue) {
     }
 }
 
-/// Prints the siblings with their dot, node and write time.
-pub fn siblings_table(siblings: &[Sibling]) {
-    let row = |sibling: &Sibling| {
-        let (dot, written) = (&sibling.dot, format_timestamp(sibling.written_ms));
-        cells![dot, NodeId(dot.actor.node), written, display_value(&sibling.value)]
+/// Prints the siblings, numbered from 1, with their coordinator and write time. `with_versions`
+/// adds the dot of each sibling and the siblings that are concurrent with it.
+pub fn siblings_table(siblings: &[Sibling], with_versions: bool) {
+    let headings = ["#", "VALUE", "NODE", "WRITTEN", "CONCURRENT WITH", "DOT"];
+    let columns = if with_versions { headings.len() } else { headings.len() - 2 };
+    let row = |(number, sibling): (usize, &Sibling)| {
+        let mut row = cells![
+            number,
+            display_value(&sibling.value),
+            NodeId(sibling.dot.actor.node),
+            format_timestamp(sibling.written_ms),
+            causality::concurrent_with(number, siblings.len()),
+            sibling.dot
+        ];
+        row.truncate(columns);
+        row
     };
-    let rows: Vec<Vec<String>> = siblings.iter().map(row).collect();
-    output::rows(OutputFormat::Table, &["DOT", "NODE", "WRITTEN", "VALUE"], &rows);
+    let rows: Vec<Vec<String>> = (1..).zip(siblings).map(row).collect();
+    output::rows(OutputFormat::Table, &headings[..columns], &rows);
 }
 
 /// Returns the path and value of each leaf of a map.
@@ -204,7 +219,7 @@ pub fn encode_line(value: &[u8]) -> String {
 ///
 /// # Errors
 /// Fails if the line starts with `base64:` but is not valid base64.
-pub fn decode_line(line: &[u8]) -> CliResult<Vec<u8>, DecodeError> {
+pub fn decode_line(line: &[u8]) -> Result<Vec<u8>, DecodeError> {
     match line.strip_prefix(BASE64_PREFIX.as_bytes()) {
         Some(text) => BASE64.decode(text),
         None => Ok(line.to_vec()),

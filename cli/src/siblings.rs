@@ -4,6 +4,7 @@ use atoll_client::{Operation, ReadReply, ReadValue, Sibling};
 use clap::Args as ClapArgs;
 
 use crate::{
+    causality,
     exit::{CliError, CliResult, Exit},
     name::ByteName,
     output::OutputFormat,
@@ -17,12 +18,12 @@ use crate::{
 #[derive(ClapArgs)]
 #[command(after_help = "\
 Examples:
-  atoll siblings cart:7                      list them, with their dots, writers and times
+  atoll siblings cart:7                      list them, with the vector clock of the key
   atoll siblings cart:7 --keep 2             keep only the second one
   atoll siblings cart:7 --replace 'both'     replace them all with a new value
 
---keep and --replace read the key and supersede exactly the siblings that were read. A sibling that is
-written concurrently is preserved.")]
+--keep and --replace read the key and supersede exactly the siblings that were read. A sibling that
+is written concurrently is preserved.")]
 pub struct SiblingsArgs {
     /// Key to inspect
     key: ByteName,
@@ -54,7 +55,8 @@ pub async fn siblings(
     let read = read?;
     let siblings = siblings_of(&read)?;
     if format == OutputFormat::Table && !siblings.is_empty() {
-        reading::siblings_table(siblings);
+        reading::siblings_table(siblings, true);
+        causality::clock_lines(&read).iter().for_each(|line| println!("{line}"));
         receipt::print(RequestClass::Read, &read.receipt, &session.output_options(format));
         return Ok(());
     }

@@ -26,6 +26,7 @@ pub fn read_with(
         kind: read.reading.kind().as_str(),
         ..found,
         context: read.context.as_ref().map(context_text),
+        ?vector_clock: crate::vector_clock::document(read),
         receipt: receipt::for_read(&read.receipt),
     }
 }

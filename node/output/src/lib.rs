@@ -7,7 +7,7 @@
 //! | module | documents |
 //! |---|---|
 //! | [`key`] | `atoll.get/v1`, `put`, `del` and so on, `watch`, `tx`, and a page of keys |
-//! | [`reading`], [`receipt`] | parts of those documents: the value and the replica responses |
+//! | [`reading`], [`vector_clock`], [`receipt`] | parts of those documents |
 //! | [`explain`], [`status`], [`ring`], [`moves`], [`buckets`] | cluster state |
 //!
 //! [`name`] and [`options`] parse command-line arguments and URL parameters. [`pretty`] and
@@ -26,6 +26,7 @@ pub mod reading;
 pub mod receipt;
 pub mod ring;
 pub mod status;
+pub mod vector_clock;
 
 pub use json::{compact, pretty};
 pub use object::unless_empty;

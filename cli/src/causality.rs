@@ -1,0 +1,96 @@
+//! Formats the versions of a key and its vector clock, for `get -v` and `siblings`.
+
+use atoll_client::{NodeId, ReadReply, ReadValue, Sibling};
+use atoll_output::vector_clock::{self, ClockEntry};
+
+/// Returns the values of a read that have a version of their own, in the order in which they are
+/// numbered. Other kinds merge concurrent updates into one value.
+pub fn versions(reading: &ReadValue) -> &[Sibling] {
+    match reading {
+        ReadValue::Register(siblings) => siblings,
+        ReadValue::Lww(value) => value.as_slice(),
+        _ => &[],
+    }
+}
+
+/// Lists the siblings that are concurrent with sibling `number` of `count`, e.g. `1-2, 4`. These
+/// are all the others, because a write removes every version that it has observed.
+pub fn concurrent_with(number: usize, count: usize) -> String {
+    let ranges = [[1, number - 1], [number + 1, count]].map(|range| range.map(|end| end as u64));
+    let ranges: Vec<_> = ranges.into_iter().filter(|[first, last]| first <= last).collect();
+    if ranges.is_empty() { "-".into() } else { format_ranges(&ranges) }
+}
+
+/// Returns the vector clock of a read with one line per node, or no lines if it has none.
+pub fn clock_lines(read: &ReadReply) -> Vec<String> {
+    format_clock(&vector_clock::for_read(read), versions(&read.reading))
+}
+
+fn format_clock(clock: &[ClockEntry], versions: &[Sibling]) -> Vec<String> {
+    let row = |ClockEntry { actor, ranges }: &ClockEntry| {
+        let node = match actor.incarnation {
+            0 => NodeId(actor.node).to_string(),
+            incarnation => format!("{} (incarnation {incarnation})", NodeId(actor.node)),
+        };
+        let numbered = (1..).zip(versions).filter(|(_, version)| version.dot.actor == *actor);
+        let numbers: Vec<String> = numbered.map(|(number, _)| format!("{number}")).collect();
+        let note = match (versions.len(), numbers.len()) {
+            (_, 0) => String::new(),
+            (1, _) => "wrote the current value".into(),
+            (_, 1) => format!("wrote sibling {}", numbers[0]),
+            _ => format!("wrote siblings {}", numbers.join(", ")),
+        };
+        [node, format_ranges(ranges), note]
+    };
+    let rows: Vec<[String; 3]> = clock.iter().map(row).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
+    let (node_width, ranges_width) = (width(0), width(1));
+    let lines = rows.iter().map(|[node, ranges, note]| {
+        format!("  {node:node_width$}  {ranges:ranges_width$}  {note}").trim_end().to_owned()
+    });
+    let heading = (!rows.is_empty()).then(|| "vector clock (counters observed, per node):".into());
+    heading.into_iter().chain(lines).collect()
+}
+
+fn format_ranges(ranges: &[[u64; 2]]) -> String {
+    let format = |[first, last]: &[u64; 2]| match first == last {
+        true => first.to_string(),
+        false => format!("{first}-{last}"),
+    };
+    ranges.iter().map(format).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use atoll_client::{Actor, Dot};
+
+    use super::*;
+
+    #[test]
+    fn each_sibling_is_concurrent_with_all_others() {
+        assert_eq!(concurrent_with(1, 1), "-");
+        assert_eq!(concurrent_with(1, 2), "2");
+        assert_eq!(concurrent_with(3, 4), "1-2, 4");
+        assert_eq!(concurrent_with(100, 100), "1-99");
+    }
+
+    #[test]
+    fn clock_shows_gaps_incarnations_and_the_writer_of_each_sibling() {
+        let (n1, n2, n3) = (Actor::new(1, 0), Actor::new(2, 1), Actor::new(3, 0));
+        let clock = [(n1, vec![[3, 5], [9, 9]]), (n2, vec![[1, 1]]), (n3, vec![[1, 2]])]
+            .map(|(actor, ranges)| ClockEntry { actor, ranges });
+        let siblings = [(n1, 5), (n1, 9), (n2, 1)].map(|(actor, counter)| Sibling {
+            dot: Dot { actor, counter },
+            value: "x".into(),
+            written_ms: 0,
+            expires_ms: None,
+        });
+        let expected = [
+            "  n1                  3-5, 9  wrote siblings 1, 2",
+            "  n2 (incarnation 1)  1       wrote sibling 3",
+            "  n3                  1-2",
+        ];
+        assert_eq!(format_clock(&clock, &siblings)[1..], expected);
+        assert!(format_clock(&[], &[]).is_empty());
+    }
+}
