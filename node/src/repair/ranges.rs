@@ -69,6 +69,7 @@ pub(crate) async fn verify(replica: Arc<LocalReplica>) {
             guard.process_damage()?;
             if std::mem::replace(&mut damage_count, guard.damage_count()) != damage_count {
                 replica.hints.recount()?;
+                replica.watermarks.rewrite();
             }
             for range in guard.ranges(|_| true) {
                 match partition_of(&replica, &range.rows) {

@@ -200,6 +200,13 @@ impl WatermarkStore {
         }
     }
 
+    /// Writes all watermarks again. Corruption may have destroyed both stored copies of one, and
+    /// no round would replace it, because this node still reports it from memory.
+    pub(crate) fn rewrite(&self) {
+        let current = self.tables.lock().current.clone();
+        self.raise(current);
+    }
+
     /// Rejects changes below these watermarks from now on.
     pub(crate) fn fence(&self, watermarks: &ShardWatermarks) {
         let mut tables = self.tables.lock();

@@ -785,3 +785,20 @@ async fn invalid_gc_steps_are_rejected() {
         assert!(matches!(&reply, Reply::Failed(failure) if failure.code == code), "{reply:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn running_node_rewrites_watermarks_when_both_stored_copies_are_lost() {
+    let cluster = start_with_gc(3).await;
+    write_delete_and_collect(&cluster, KEY).await;
+    let store = cluster.store(cluster.owners(KEY)[0]);
+    let stored = || store.scan(Keyspace::Meta, rows::WATERMARK, None, usize::MAX).expect("no I/O");
+    let before = stored();
+    assert_ne!(before, []);
+
+    let end = [rows::WATERMARK, &[0xff]].concat();
+    for space in [Keyspace::Meta, Keyspace::Mirror] {
+        store.lose_rows(space, rows::WATERMARK, Some(&end), None);
+    }
+    sleep(GC_ROUNDS).await;
+    assert_eq!(stored(), before);
+}
