@@ -455,8 +455,8 @@ impl LoadGenerator {
         let saturated = cpu_cores.map(|cores| cores > SATURATED_ABOVE);
         let warning = (saturated == Some(true)).then(|| {
             format!(
-                "the load generator used {:.0} % of its single core; the cluster may be \
-                     faster than measured",
+                "the load generator used {:.0} % of its single core; the cluster may be faster \
+                 than measured",
                 cpu_cores.unwrap_or_default() * 100.0
             )
         });
@@ -630,7 +630,11 @@ mod tests {
             arch: "x86_64".into(),
         };
         let ended = RunMeasurements {
-            bucket: BenchBucket { copies: 3, is_strong: false },
+            bucket: BenchBucket {
+                id: atoll_client::bucket::BucketId::default_bucket(3),
+                copies: 3,
+                is_strong: false,
+            },
             interrupted: false,
             ended_early: None,
             stalled_since: None,

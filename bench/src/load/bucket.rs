@@ -5,7 +5,10 @@
 //! first. A read-modify-write is conditional on the revision that it read. If another write came
 //! first, the condition fails, which counts as a [conflict](crate::Conflicts) and not as a failure.
 
-use atoll_client::{Client, ErrorCode, Kind, QuorumRequest, RequestError, bucket::Definition};
+use atoll_client::{
+    Client, ErrorCode, Kind, QuorumRequest, RequestError,
+    bucket::{BucketId, Definition},
+};
 use atoll_ring::Quorum;
 
 use crate::{BenchError, RunSettings, SettingsError};
@@ -13,6 +16,8 @@ use crate::{BenchError, RunSettings, SettingsError};
 /// The properties of a bucket that the load generator needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BenchBucket {
+    /// The ID, which determines the placement of keys.
+    pub id: BucketId,
     /// The replication factor.
     pub copies: u8,
     /// True for a strong bucket.
@@ -35,12 +40,16 @@ impl BenchBucket {
         }
         let (bucket, run) = match &run.bucket {
             None => {
-                (BenchBucket { copies: client.view().bucket_n(), is_strong: false }, run.clone())
+                let copies = client.view().bucket_n();
+                (
+                    BenchBucket { id: BucketId::default_bucket(copies), copies, is_strong: false },
+                    run.clone(),
+                )
             }
             Some(name) => {
-                let (_, found) = client.bucket_named(name).await.map_err(BenchError::NoBucket)?;
+                let (id, found) = client.bucket_named(name).await.map_err(BenchError::NoBucket)?;
                 let is_strong = found.kind == Kind::Strong;
-                (BenchBucket { copies: found.n, is_strong }, run.for_bucket(&found)?)
+                (BenchBucket { id, copies: found.n, is_strong }, run.for_bucket(&found)?)
             }
         };
         Quorum::new(&run.quorum, bucket.copies).map_err(BenchError::Quorum)?;
@@ -78,10 +87,10 @@ impl RunSettings {
     }
 }
 
-const STRONG_QUORUM_ERROR: &str = "all reads and writes use a majority, so n, r, w, pr, pw, dw, sloppy and strict have no \
-         meaning; remove them";
-const STRONG_PROBES_ERROR: &str = "every read returns all acknowledged writes, so there is nothing to probe; remove the \
-         probe options";
+const STRONG_QUORUM_ERROR: &str = "all reads and writes use a majority, so n, r, w, pr, pw, dw, \
+                                   sloppy and strict have no meaning; remove them";
+const STRONG_PROBES_ERROR: &str = "every read returns all acknowledged writes, so there is nothing \
+                                   to probe; remove the probe options";
 const STRONG_HISTORY_ERROR: &str =
     "benchmark histories cannot record revisions yet; remove --history";
 

@@ -20,7 +20,7 @@
 
 use std::{cell::RefCell, collections::VecDeque, io, rc::Rc, time::Duration};
 
-use atoll_client::{ContextToken, Dot, GetReply, NodeId, Options, RequestError, bucket};
+use atoll_client::{ContextToken, Dot, GetReply, NodeId, Options, RequestError};
 use atoll_ring::Token;
 use hdrhistogram::Histogram;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
@@ -310,8 +310,9 @@ impl Prober {
         let candidates = match self.load.run.through {
             ReadCoordinator::Any => self.load.members.clone(),
             ReadCoordinator::Owners => {
-                let bucket = bucket::BucketId::default_bucket(view.bucket_n());
-                view.owners(view.partition(Token::for_key(&bucket.0, name))).all()
+                let bucket = self.load.bucket;
+                let partition = view.partition(Token::for_key(&bucket.id.0, name));
+                view.owners(partition).first(bucket.copies).all()
             }
         };
         candidates[self.rng.borrow_mut().random_range(0..candidates.len())]
