@@ -7,8 +7,8 @@ use crate::Kind;
 pub enum ChangeError {
     /// The operation is for another kind of value.
     #[error(
-        "cannot apply {operation} to a {kind}: use an operation of that kind, or a key or \
-             field of another kind"
+        "cannot apply {operation} to a {kind}: use an operation of that kind, or a key or field of \
+         another kind"
     )]
     WrongKind {
         /// The name of the operation.
@@ -18,8 +18,8 @@ pub enum ChangeError {
     },
     /// A set would exceed its size limit.
     #[error(
-        "the set would have {elements} elements, but the limit is {elements_max}: remove \
-             some, or spread them over several keys"
+        "the set would have {elements} elements, but the limit is {elements_max}: remove some, or \
+         spread them over several keys"
     )]
     TooManyElements {
         /// The resulting number of elements.
@@ -29,9 +29,8 @@ pub enum ChangeError {
     },
     /// A map would exceed its size limit.
     #[error(
-        "the map would have {fields} fields on one level, but the limit is {fields_max}, \
-             including removed counter and lww fields: remove some, or spread them over several \
-             keys"
+        "the map would have {fields} fields on one level, but the limit is {fields_max}, including \
+         removed counter and lww fields: remove some, or spread them over several keys"
     )]
     TooManyFields {
         /// The resulting number of fields.
@@ -41,8 +40,7 @@ pub enum ChangeError {
     },
     /// Maps would be nested too deeply.
     #[error(
-        "maps can be nested at most {depth_max} levels deep: store deeper data under a \
-             separate key"
+        "maps can be nested at most {depth_max} levels deep: store deeper data under a separate key"
     )]
     TooDeep {
         /// The maximum depth.
@@ -51,8 +49,7 @@ pub enum ChangeError {
     /// A counter would exceed its session limit.
     #[error(
         "the counter has reached its limit of {sessions_max} sessions and increments with \
-             operation IDs: increments without a session or operation ID do not count toward \
-             this limit"
+         operation IDs: increments without a session or operation ID do not count toward this limit"
     )]
     TooManySessions {
         /// The limit.
@@ -61,8 +58,8 @@ pub enum ChangeError {
     /// The operation ID or session sequence number was already used for a different change of this
     /// key.
     #[error(
-        "this operation ID or sequence number was already used for a different change of \
-             this key: use a new one for each change, and reuse it only for retries"
+        "this operation ID or sequence number was already used for a different change of this key: \
+         use a new one for each change, and reuse it only for retries"
     )]
     OperationIdReused,
     /// A counter or a session's total would overflow 64 bits.

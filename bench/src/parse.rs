@@ -103,8 +103,8 @@ pub fn distribution(text: &str) -> Result<Distribution, String> {
                     Ok(Distribution::Hotspot { ops_percent, keys_percent })
                 }
                 None => {
-                    Err("expected uniform, zipf, scrambled, latest, or hotspot:80/20 for 80 % \
-                         of the operations on 20 % of the keys"
+                    Err("expected uniform, zipf, scrambled, latest, or hotspot:80/20 for 80 % of \
+                         the operations on 20 % of the keys"
                         .into())
                 }
             }

@@ -306,8 +306,8 @@ async fn drop_bucket(
     if !matching_grants.is_empty() {
         let grant_list = matching_grants.join("; ");
         output::warn(format!(
-            "these grants will also apply to a new bucket with this name: {grant_list}. \
-                 Remove them with `atoll cluster ungrant`"
+            "these grants will also apply to a new bucket with this name: {grant_list}. Remove \
+             them with `atoll cluster ungrant`"
         ));
     }
     Ok(())
@@ -352,8 +352,7 @@ impl fmt::Display for Propagation {
             let missing = self.missing.join(", ");
             write!(
                 f,
-                "\n{missing} could not be reached and will receive the change from the \
-                     other nodes"
+                "\n{missing} could not be reached and will receive the change from the other nodes"
             )?;
         }
         Ok(())
@@ -407,9 +406,9 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<()>
     });
     let footer = match buckets.iter().any(|bucket| bucket.conflict) {
         true => {
-            "\nBuckets in conflict were created with the same name during a network \
-                 partition. The name refers to the one with the smallest ID; use NAME@ID for the \
-                 others. Resolve the conflict with `atoll bucket drop`."
+            "\nBuckets in conflict were created with the same name during a network partition. The \
+             name refers to the one with the smallest ID; use NAME@ID for the others. Resolve the \
+             conflict with `atoll bucket drop`."
         }
         false => "",
     };

@@ -129,7 +129,7 @@ pub async fn show_and_commit(
     let mut summary = format!("\x1b[1mcommitted\x1b[0m as epoch {epoch}: {change}");
     if !commit.wait && !planned.moves.is_empty() {
         summary += "\nPartitions are moving in the background.\n  atoll ring moves --watch    show \
-                 the progress\n  atoll ring cancel           cancel the remaining moves";
+                    the progress\n  atoll ring cancel           cancel the remaining moves";
     }
     output::print_result(format, &document, epoch.0, summary);
     client.wait_for_epoch(epoch, VIEW_TIMEOUT).await;
@@ -196,8 +196,8 @@ pub fn proposal_error(error: &ProposeError) -> CliError {
                 format!("ring frozen: {reason}")
             };
             unchanged(Exit::QuorumNotMet, &reason).hint(
-                "run `atoll status` to see which voters are unreachable; reads and \
-                         writes are not affected",
+                "run `atoll status` to see which voters are unreachable; reads and writes are not \
+                 affected",
             )
         }
         ProposeError::Removed(reason) => unchanged(Exit::Removed, reason),
@@ -230,7 +230,7 @@ pub fn rejected(reason: &Rejected) -> CliError {
         }
         Rejected::TooFewLeft { .. } => failed.hint(
             "add a node with `atoll cluster invite --out FILE` and, on the new host, `atoll \
-                 cluster join FILE`; or run `atoll cluster replace OLD --with NEW`",
+             cluster join FILE`; or run `atoll cluster replace OLD --with NEW`",
         ),
         Rejected::WeightZero { node } => failed
             .hint(format!("atoll cluster alter {node} --weight 1, or atoll cluster leave {node}")),

@@ -333,7 +333,7 @@ struct NodeArg {
 impl std::str::FromStr for NodeArg {
     type Err = String;
 
-    fn from_str(text: &str) -> CliResult<Self, String> {
+    fn from_str(text: &str) -> Result<Self, String> {
         let mut parts = text.split(',');
         let first = parts.next().unwrap_or_default();
         let (id, address) = match first.split_once('=') {
@@ -345,7 +345,7 @@ impl std::str::FromStr for NodeArg {
         let address = address.parse().map_err(|_| {
             format!(
                 "invalid address {address:?}: expected IP:PORT, e.g. 10.0.0.1:7400 or \
-                     [fd00::1]:7400; host names are not resolved"
+                 [fd00::1]:7400; host names are not resolved"
             )
         })?;
         let mut node = NodeArg { id, address, zone: "z1".into(), weight: 1 };
@@ -568,8 +568,8 @@ async fn renew(args: RenewArgs, profile_name: Option<&str>, format: OutputFormat
     });
     if (has_users || new_keys) && access::fetch_access(&cluster, profile_name).await.is_none() {
         output::warn(
-            "the cluster is unreachable, so only the revocations recorded in this directory \
-                 are known; check `atoll cluster users` before you distribute these certificates",
+            "the cluster is unreachable, so only the revocations recorded in this directory are \
+             known; check `atoll cluster users` before you distribute these certificates",
         );
     }
     let access = removals::load_near(&cluster.authority_key(), cluster.view().cluster());
@@ -580,8 +580,8 @@ async fn renew(args: RenewArgs, profile_name: Option<&str>, format: OutputFormat
         names.iter().cloned().partition(|name| !new_keys && last(name).is_some_and(is_revoked));
     for name in &skipped {
         output::warn(format!(
-            "skipping {name}: a revoked certificate can be renewed only with a new key: \
-                 atoll cluster renew {} {name} --new-keys",
+            "skipping {name}: a revoked certificate can be renewed only with a new key: atoll \
+             cluster renew {} {name} --new-keys",
             dir.display()
         ));
     }
@@ -612,8 +612,8 @@ async fn renew(args: RenewArgs, profile_name: Option<&str>, format: OutputFormat
         .filter(|certificate| certificate.until > SystemTime::now() && !is_revoked(certificate));
     for old in still_valid.filter(|old| new_keys && names.contains(&old.name)) {
         footer += &format!(
-            "\nThe old key of {} remains valid until {}. Once the new one is in use, run: \
-                 atoll cluster revoke {}",
+            "\nThe old key of {} remains valid until {}. Once the new one is in use, run: atoll \
+             cluster revoke {}",
             old.name,
             CertificateExpiry::at(old.until).date(),
             old.serial

@@ -29,8 +29,8 @@ pub fn failure(request_class: RequestClass, error: &RequestError) -> CliError {
         lines.push(match error.effect() {
             WriteEffect::NotApplied => "the write was not applied".into(),
             WriteEffect::Applied(_) | WriteEffect::Unknown => {
-                "the outcome is unknown: the write may have been applied, or may still be \
-                     applied and become visible"
+                "the outcome is unknown: the write may have been applied, or may still be applied \
+                 and become visible"
                     .into()
             }
         });
@@ -52,13 +52,13 @@ fn describe_effect(failure: &Failure) -> String {
     let mut state = match failure.effect {
         WriteEffect::NotApplied => return "the write was not applied".into(),
         WriteEffect::Applied(_) if fsynced.is_empty() => {
-            "the write WAS fsynced and is not rolled back: it may become visible and will \
-                 be replicated"
+            "the write WAS fsynced and is not rolled back: it may become visible and will be \
+             replicated"
                 .into()
         }
         WriteEffect::Applied(_) => format!(
-            "the write WAS fsynced on {fsynced} and is not rolled back: it may become \
-                 visible and will be replicated"
+            "the write WAS fsynced on {fsynced} and is not rolled back: it may become visible and \
+             will be replicated"
         ),
         WriteEffect::Unknown => "the outcome is unknown: the write may become visible".to_owned(),
     };
@@ -154,32 +154,32 @@ fn retry_advice(request_class: RequestClass) -> &'static str {
     match request_class {
         RequestClass::Read | RequestClass::StrongRead => "it is safe to retry",
         RequestClass::Write => {
-            "retrying with the same --context is safe: if both attempts are applied, they \
-                 appear as siblings"
+            "retrying with the same --context is safe: if both attempts are applied, they appear \
+             as siblings"
         }
         RequestClass::Increment => {
-            "do not retry: the increment could be counted twice. Use --operation HEX to \
-                 make increments safe to retry"
+            "do not retry: the increment could be counted twice. Use --operation HEX to make \
+             increments safe to retry"
         }
         RequestClass::IdempotentIncrement => {
             "retrying with the same --operation is safe: the increment is counted once"
         }
         RequestClass::Idempotent => "retrying is safe: the operation is idempotent",
         RequestClass::Transact => {
-            "read one of the transaction's keys to determine the outcome; a transaction \
-                 that creates a unique key with `--if-absent` is safe to retry"
+            "read one of the transaction's keys to determine the outcome; a transaction that \
+             creates a unique key with `--if-absent` is safe to retry"
         }
         RequestClass::StrongWrite => {
-            "read the key to determine the outcome; a write sent with --operation HEX is \
-                 safe to retry with the same ID"
+            "read the key to determine the outcome; a write sent with --operation HEX is safe to \
+             retry with the same ID"
         }
     }
 }
 
 const RETRY_SHORTLY: &str = "retry shortly; if the error persists, run `atoll status`";
 
-const CHECK_VERSIONS: &str = "check that the client (`atoll --version`) and the nodes (`atoll status`) run the same \
-         version";
+const CHECK_VERSIONS: &str = "check that the client (`atoll --version`) and the nodes (`atoll \
+                              status`) run the same version";
 
 /// Returns the exit code and hint for an error code reported by a node.
 fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, String) {
@@ -241,8 +241,8 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         }
         E::WrongKind => (
             Exit::Refused,
-            "use `atoll get KEY`, which reads any kind, or select another bucket with \
-                 --bucket; `atoll bucket list` shows their kinds",
+            "use `atoll get KEY`, which reads any kind, or select another bucket with --bucket; \
+             `atoll bucket list` shows their kinds",
         ),
         E::BadPage => (Exit::Refused, "restart the listing without --page"),
         E::FaultsNotAllowed => (Exit::Refused, "start the node with --allow-faults"),
@@ -271,8 +271,8 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         E::NotPermitted if failure.detail.contains("atoll cluster") => (Exit::Other, ""),
         E::NotPermitted => (
             Exit::Other,
-            "pass --cluster FILE with a profile that has this role; create one with `atoll \
-                 cluster client-cert`",
+            "pass --cluster FILE with a profile that has this role; create one with `atoll cluster \
+             client-cert`",
         ),
         E::Malformed => (Exit::Other, CHECK_VERSIONS),
         E::OtherCluster => {
@@ -299,8 +299,8 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         E::Stopping => (Exit::Other, "retry through another node; see `atoll status`"),
         E::ClockSkew => (
             Exit::Other,
-            "correct that node's clock (`atoll status` shows the offset), or use another \
-                 node with --via",
+            "correct that node's clock (`atoll status` shows the offset), or use another node with \
+             --via",
         ),
         E::Internal => {
             (Exit::Other, "report this as a bug, including this message and the node's log")
@@ -450,8 +450,8 @@ mod tests {
         };
         let expected = [
             "n1 coordinated: n1 durable 0.9 ms, n2 down, n3 silent, n4 for n2 durable 0.9 ms",
-            "the write WAS fsynced on n1, n4 (fallback for n2) and is not rolled back: it \
-                 may become visible",
+            "the write WAS fsynced on n1, n4 (fallback for n2) and is not rolled back: it may \
+             become visible",
             "hinted handoff will deliver it to n2",
             "restore the owners (n2 is down, n3 did not respond; see `atoll status`)",
             "lower the write quorum with -w",

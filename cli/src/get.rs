@@ -102,8 +102,8 @@ fn raw(key: &ByteName, read: ReadReply) -> CliResult<()> {
         && std::str::from_utf8(&value.bytes).map_or(true, has_control_characters)
     {
         let message = format!(
-            "the value of `{key}` contains binary data or control characters that are \
-                 unsafe to print to a terminal"
+            "the value of `{key}` contains binary data or control characters that are unsafe to \
+             print to a terminal"
         );
         return Err(
             CliError::refused(message).hint("redirect the output to a file or pipe, or omit --raw")

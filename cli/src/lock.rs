@@ -169,7 +169,7 @@ async fn while_held(
                 let status = status.map_err(wait_error)?;
                 if !lock.release().await.unwrap_or(false) {
                     output::warn("the lock could not be released or was no longer held; it will \
-                             expire after its TTL");
+                                  expire after its TTL");
                 }
                 return Ok(status);
             }
@@ -183,8 +183,8 @@ async fn while_held(
                 lock.renew().await
             } => match renewed {
                 Ok(true) => renew_at = lock.holds_until() - ttl / 3 * 2,
-                Ok(false) => break ("was lost", "it was released with `atoll lock break`, or this process did not renew \
-                         it in time"),
+                Ok(false) => break ("was lost", "it was released with `atoll lock break`, or this \
+                     process did not renew it in time"),
                 Err(_) => renew_at = Instant::now() + RENEW_RETRY_DELAY,
             },
         }
@@ -285,8 +285,8 @@ async fn show(
         ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
     };
     let summary = format!(
-        "`{key}` is held by {name} with fencing token {token}; it expires if it is not \
-             renewed for {}",
+        "`{key}` is held by {name} with fencing token {token}; it expires if it is not renewed for \
+         {}",
         humantime::format_duration(ttl)
     );
     output::print_result(
@@ -314,8 +314,8 @@ async fn break_lock(
     };
     let document = object! { schema: "atoll.lock-break/v1", key: &key, holder: &holder.name, token: holder.token.to_string() };
     let summary = format!(
-        "released the lock held by {}, which will notice at its next renewal; until then it \
-             uses fencing token {}",
+        "released the lock held by {}, which will notice at its next renewal; until then it uses \
+         fencing token {}",
         holder.name, holder.token
     );
     output::print_result(format, &document, holder.token, summary);
@@ -337,8 +337,8 @@ fn lock_error(key: &ByteName, error: LockError) -> CliError {
             let message =
                 format!("`{key}` is held by {} with fencing token {}", holder.name, holder.token);
             CliError::new(Exit::Conflict, message).hint(format!(
-                "use a longer --wait; if the holder has crashed, run `atoll lock break \
-                         {key} --bucket NAME`"
+                "use a longer --wait; if the holder has crashed, run `atoll lock break {key} \
+                 --bucket NAME`"
             ))
         }
         LockError::NotALock { revision } => {

@@ -185,7 +185,7 @@ async fn follow(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliRes
 }
 
 /// Returns the given position, or else the one before the oldest entry.
-async fn position(log: &Log<'_>, after: Option<u64>) -> CliResult<u64, RequestError> {
+async fn position(log: &Log<'_>, after: Option<u64>) -> Result<u64, RequestError> {
     match after {
         Some(after) => Ok(after),
         None => log.start().await,

@@ -40,7 +40,7 @@ pub fn main<C: Subcommand>(run: impl AsyncFnOnce(Cli<C>) -> CliResult<()>) -> Ex
     }
 }
 
-fn parse<C: Subcommand>() -> CliResult<Cli<C>, clap::Error> {
+fn parse<C: Subcommand>() -> Result<Cli<C>, clap::Error> {
     let matches = Cli::<C>::command().try_get_matches()?;
     let cluster_is_explicit = matches.value_source("cluster") == Some(ValueSource::CommandLine);
     Ok(Cli { cluster_is_explicit, ..Cli::from_arg_matches(&matches)? })

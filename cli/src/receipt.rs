@@ -106,7 +106,7 @@ fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
     let mut reason = match receipt.guarantee() {
         Guarantee::Strict { overlaps_with: meets } => format!(
             "{owners_needed} + {meets} > {n}, so the {owners_needed} of {n} owners that \
-                 {this_request} overlap with any {meets} that {other_request}"
+             {this_request} overlap with any {meets} that {other_request}"
         ),
         Guarantee::Eventual => {
             format!("{needed} of {n} responses were required, and none had to come from an owner")
@@ -119,15 +119,14 @@ fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
             let ballot_text =
                 agreement.map_or_else(String::new, |agreement| ballot(agreement.ballot));
             format!(
-                "a majority of the {n} owners has it on disk (ballot {ballot_text}, \
-                     {round_trips})"
+                "a majority of the {n} owners has it on disk (ballot {ballot_text}, {round_trips})"
             )
         }
     };
     if request_class.writes() && durable_needed < needed {
         reason.push_str(&format!(
-            "; only {durable_needed} of the {needed} acknowledgements had to be fsynced \
-                 (--dw), so a cluster-wide power failure may lose the write"
+            "; only {durable_needed} of the {needed} acknowledgements had to be fsynced (--dw), so \
+             a cluster-wide power failure may lose the write"
         ));
     }
     reason
@@ -145,8 +144,8 @@ pub fn describe_guarantee(request_class: RequestClass, receipt: &Receipt) -> Str
         (Guarantee::Linearizable, _) => {
             let revision = receipt.consensus.as_ref().map_or(0, |agreement| agreement.revision);
             format!(
-                "linearizable, revision {revision}: every later read returns this revision \
-                     or a newer one"
+                "linearizable, revision {revision}: every later read returns this revision or a \
+                 newer one"
             )
         }
         (Guarantee::Eventual, _) => {

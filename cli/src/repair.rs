@@ -154,8 +154,8 @@ async fn status(client: &Client, args: &RepairStatusArgs, format: OutputFormat) 
             documents.iter().flat_map(|entry| &entry.unverified).map(String::as_str).collect();
         let recovering_nodes = recovering_nodes.into_iter().collect::<Vec<_>>().join(" and ");
         footer.push(format!(
-            "{} more partitions are unverified on {recovering_nodes} (see `atoll status`; \
-                 list them with --all)",
+            "{} more partitions are unverified on {recovering_nodes} (see `atoll status`; list \
+             them with --all)",
             unverified_partitions.len()
         ));
     }

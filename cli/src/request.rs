@@ -222,20 +222,20 @@ pub fn cannot_connect(error: &ConnectError, profile: Option<&Profile>) -> CliErr
                 (ConnectCause::Clock, _) => {
                     let now = humantime::format_rfc3339_seconds(SystemTime::now());
                     failed.hint(format!(
-                        "the local clock reads {now}: correct it if it is wrong; otherwise \
-                             renew the certificates with `atoll cluster renew`"
+                        "the local clock reads {now}: correct it if it is wrong; otherwise renew \
+                         the certificates with `atoll cluster renew`"
                     ))
                 }
                 (ConnectCause::Revoked, _) => failed.hint(
-                    "ask an operator for a new certificate: atoll cluster client-cert DIR \
-                         --name NAME",
+                    "ask an operator for a new certificate: atoll cluster client-cert DIR --name \
+                     NAME",
                 ),
                 (_, Some((profile, expiry))) if expiry.is_expired() => {
                     failed.hint(expiry.client_warning(profile))
                 }
                 (ConnectCause::Version, _) => failed.hint(
-                    "use the same version as the nodes; replace a testnet with `atoll \
-                         testnet down --remove` and `up`",
+                    "use the same version as the nodes; replace a testnet with `atoll testnet down \
+                     --remove` and `up`",
                 ),
                 (ConnectCause::Busy, _) => failed.hint("the nodes are running but busy; retry"),
                 (ConnectCause::Refused, _) => {

@@ -137,7 +137,7 @@ impl DeletedDataStats {
         let at_least = if *more_expired { "at least " } else { "" };
         let waiting = format!(
             "{tombstones} tombstones and {at_least}{expired} expired values await garbage \
-                 collection on {nodes} nodes"
+             collection on {nodes} nodes"
         );
         match permanent_tombstones {
             0 => waiting,
@@ -157,7 +157,7 @@ async fn query_all_nodes(
     client: &Client,
     bucket: Option<String>,
     key: Bytes,
-) -> Vec<(NodeId, CliResult<ResidualReport, RequestError>)> {
+) -> Vec<(NodeId, Result<ResidualReport, RequestError>)> {
     let options = Options { bucket, timeout: Some(NODE_TIMEOUT), ..Options::default() };
     let nodes: Vec<NodeId> = client.view().members().iter().map(|member| member.id).collect();
     let requests = nodes.iter().map(|node| client.residual_records(*node, key.clone(), &options));

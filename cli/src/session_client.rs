@@ -45,7 +45,7 @@ impl SessionClient {
         &self,
         key: &[u8],
         options: &Options,
-    ) -> CliResult<ReadReply, RequestError> {
+    ) -> Result<ReadReply, RequestError> {
         if options.token != 0 {
             let read = async || self.client.read_under_lock(key, options).await;
             return self.retry_while_overloaded(read).await;
@@ -121,8 +121,8 @@ impl SessionClient {
     /// sends only one request at a time, so retrying adds little load.
     async fn retry_while_overloaded<T>(
         &self,
-        send: impl AsyncFn() -> CliResult<T, RequestError>,
-    ) -> CliResult<T, RequestError> {
+        send: impl AsyncFn() -> Result<T, RequestError>,
+    ) -> Result<T, RequestError> {
         let deadline = Instant::now() + self.options.timeout.unwrap_or(TIMEOUT);
         loop {
             match send().await {
@@ -146,7 +146,7 @@ impl SessionClient {
     }
 
     /// Opens the session file. If another command is using it, waits for up to the request timeout.
-    async fn open_session(&self, path: &Path) -> CliResult<Session<'_>, RequestError> {
+    async fn open_session(&self, path: &Path) -> Result<Session<'_>, RequestError> {
         let deadline = Instant::now() + self.options.timeout.unwrap_or(TIMEOUT);
         loop {
             match self.client.session_in(path) {
@@ -168,8 +168,8 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 fn warn_if_unsaved(session: &Session<'_>) {
     if let Some(error) = session.unsaved() {
         output::warn(format!(
-            "{error}; the request succeeded, but the next command in this session may not \
-                 observe it"
+            "{error}; the request succeeded, but the next command in this session may not observe \
+             it"
         ));
     }
 }

@@ -74,8 +74,8 @@ pub async fn run(
     let read_error = |error| receipt::failure(RequestClass::StrongRead, &error);
     if !client.is_strong(&options).await.map_err(read_error)? {
         return Err(CliError::refused("watch requires a strong bucket").hint(
-            "create one with `atoll bucket create NAME --kind strong`; `atoll bucket list` \
-                 shows the kinds",
+            "create one with `atoll bucket create NAME --kind strong`; `atoll bucket list` shows \
+             the kinds",
         ));
     }
     let mut waiting: FuturesUnordered<_> = args
@@ -130,7 +130,7 @@ async fn next<'a>(
     key: &'a ByteName,
     mut watch: Watch<'a>,
     was_live: bool,
-) -> (&'a ByteName, Watch<'a>, bool, CliResult<ReadReply, atoll_client::RequestError>) {
+) -> (&'a ByteName, Watch<'a>, bool, Result<ReadReply, atoll_client::RequestError>) {
     let found = watch.next().await;
     (key, watch, was_live, found)
 }

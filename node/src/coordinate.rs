@@ -119,16 +119,16 @@ pub(crate) fn quorum(request: &QuorumRequest, route: &KeyRoute) -> Result<Quorum
 /// changing.
 pub(crate) fn replanning_exhausted(effect: WriteEffect) -> Failure {
     let detail = format!(
-        "the owners of the key's partition kept changing and the request failed after \
-             {PLANS_MAX} attempts; try again (`atoll ring moves` lists the moves in progress)"
+        "the owners of the key's partition kept changing and the request failed after {PLANS_MAX} \
+         attempts; try again (`atoll ring moves` lists the moves in progress)"
     );
     let retry_after_ms = 100;
     Failure { effect, retry_after_ms, ..Failure::refused(ErrorCode::StaleView, detail) }
 }
 
 /// The error suffix used when a quorum was missed because peers have a newer view.
-pub(crate) const STALE_VIEW_REASON: &str = "because other nodes have a newer view of the ring that this node has not received yet; \
-         try again or use another node";
+pub(crate) const STALE_VIEW_REASON: &str = "because other nodes have a newer view of the ring that \
+     this node has not received yet; try again or use another node";
 
 /// Maximum number of times that a request is planned, including the first. A move changes its
 /// partition twice, so this covers one complete move during the request plus the start of the next.

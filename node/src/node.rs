@@ -344,7 +344,7 @@ impl Node {
                 .await
             }
         };
-        self.tasks.spawn(repair::backoff::compare_with(self.repair.clone(), other, catch_up));
+        self.tasks.spawn(repair::exchange::compare_with(self.repair.clone(), other, catch_up));
     }
 
     /// Chooses the witnesses of a clean stop among the peers that currently respond. Call it before

@@ -2,7 +2,7 @@
 //!
 //! Every node keeps a tree per owned partition ([`crate::replica::trees`]). Pings carry the sum of
 //! the roots that two nodes share, so replicas that are in sync incur no extra cost. When the sums
-//! differ, one of the two starts an [`backoff`]. It descends to the differing keys, waits for
+//! differ, one of the two starts an [`exchange`]. It descends to the differing keys, waits for
 //! in-flight writes to arrive, and repairs the remaining keys in both directions ([`reconcile`]).
 //! The other node responds ([`responder`]).
 //!
@@ -36,8 +36,8 @@ use crate::{
     strong::StrongCoordinator,
 };
 
-pub(crate) mod backoff;
 pub(crate) mod dump;
+pub(crate) mod exchange;
 pub(crate) mod handoff;
 pub(crate) mod quarantine;
 pub(crate) mod ranges;

@@ -671,8 +671,8 @@ fn refuse_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> Result<(),
         Some(own) if own.state.context().contains(event) => Ok(()),
         Some(_) | None => {
             let detail = format!(
-                "the change {event} arrived too late: a garbage collection round has \
-                     already passed it"
+                "the change {event} arrived too late: a garbage collection round has already \
+                 passed it"
             );
             Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
         }
@@ -879,8 +879,8 @@ pub(crate) fn corrupt(cluster: &Cluster) -> Failure {
     Failure::refused(
         ErrorCode::Corrupt,
         format!(
-            "the record of this key on {} is corrupt; the node is refetching it from the \
-                 other owners",
+            "the record of this key on {} is corrupt; the node is refetching it from the other \
+             owners",
             cluster.id
         ),
     )

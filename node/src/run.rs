@@ -75,10 +75,10 @@ pub enum NodeRunError {
     },
     /// The data directory is a copy and the address is in use, probably by the original node.
     #[error(
-        "{copy} is a copy of {original}, and {address} is already in use, probably by \
-             {node} itself. Only one of the two may run. To use the copy, permanently stop the \
-             node in {original}; the copy then starts a new incarnation. An additional node \
-             needs its own ID, certificate and empty directory"
+        "{copy} is a copy of {original}, and {address} is already in use, probably by {node} \
+         itself. Only one of the two may run. To use the copy, permanently stop the node in \
+         {original}; the copy then starts a new incarnation. An additional node needs its own ID, \
+         certificate and empty directory"
     )]
     Copied {
         /// The node that the directory belongs to.
@@ -92,8 +92,8 @@ pub enum NodeRunError {
     },
     /// The fault injection file is invalid.
     #[error(
-        "{path} is not a valid fault file: {reason}; correct it, remove it, or start \
-             without --allow-faults"
+        "{path} is not a valid fault file: {reason}; correct it, remove it, or start without \
+         --allow-faults"
     )]
     Faults {
         /// The file.
@@ -103,15 +103,15 @@ pub enum NodeRunError {
     },
     /// Storage failed. No further writes are acknowledged.
     #[error(
-        "{0}. No further writes were acknowledged, and the other nodes are unaffected. \
-             Check the disk, its free space and the system log, then restart the node"
+        "{0}. No further writes were acknowledged, and the other nodes are unaffected. Check the \
+         disk, its free space and the system log, then restart the node"
     )]
     Storage(#[from] StoreError),
     /// The storage engine cannot open its files.
     #[error(
-        "the storage engine cannot open {store}: {source}. Move {store} elsewhere for \
-             inspection and restart the node; it then starts a new incarnation and fetches its \
-             data from the other owners"
+        "the storage engine cannot open {store}: {source}. Move {store} elsewhere for inspection \
+         and restart the node; it then starts a new incarnation and fetches its data from the \
+         other owners"
     )]
     Engine {
         /// The engine's directory.
@@ -121,9 +121,9 @@ pub enum NodeRunError {
     },
     /// The node was removed from the ring.
     #[error(
-        "{node} was removed from the ring in epoch {epoch} and cannot rejoin under this ID. \
-             Its data is on the other nodes. To reuse this host, join as a new node with an \
-             empty directory: atoll cluster invite, then atoll cluster join"
+        "{node} was removed from the ring in epoch {epoch} and cannot rejoin under this ID. Its \
+         data is on the other nodes. To reuse this host, join as a new node with an empty \
+         directory: atoll cluster invite, then atoll cluster join"
     )]
     Removed {
         /// The node.
@@ -409,8 +409,8 @@ async fn check_view(
         AddressCheck::Moved(newer) => return Ok((view, *newer)),
         AddressCheck::NoQuorum => {
             if let Some(moved) = view_with_edited_addresses(&view, config)? {
-                tracing::warn!(%old, %listen, "continuing at a new address: too few other nodes are reachable to \
-                         register it");
+                tracing::warn!(%old, %listen, "continuing at a new address: too few other nodes \
+                     are reachable to register it");
                 return Ok((moved.clone(), moved));
             }
             advice = format!(
@@ -421,11 +421,11 @@ async fn check_view(
         AddressCheck::NotRegistered => {}
     }
     Err(mismatch(format!(
-        "the view has {node} at {old}, but the configuration listens on {listen}. Other \
-             nodes connect to the address in the view: correct `listen` or, if the node was \
-             moved, run: atoll cluster alter {node} --address {listen}. If this is a copy of a \
-             node that still runs there, note that an additional node needs its own ID, \
-             certificate and empty directory{advice}"
+        "the view has {node} at {old}, but the configuration listens on {listen}. Other nodes \
+         connect to the address in the view: correct `listen` or, if the node was moved, run: \
+         atoll cluster alter {node} --address {listen}. If this is a copy of a node that still \
+         runs there, note that an additional node needs its own ID, certificate and empty \
+         directory{advice}"
     )))
 }
 

@@ -99,8 +99,8 @@ fn check_levels(request: &QuorumRequest) -> Result<(), Failure> {
     if *request == QuorumRequest::default() {
         return Ok(());
     }
-    let detail = "the bucket is strong: every read and write uses a majority of the owners, so n, r, \
-             w, pr, pw, dw, --sloppy and --strict do not apply; omit them";
+    let detail = "the bucket is strong: every read and write uses a majority of the owners, so n, \
+                  r, w, pr, pw, dw, --sloppy and --strict do not apply; omit them";
     Err(Failure::refused(ErrorCode::BadQuorum, detail))
 }
 

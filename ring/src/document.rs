@@ -28,7 +28,7 @@ pub enum ViewError {
     /// The default bucket's N is 0 or exceeds the number of owners per partition.
     #[error(
         "the default bucket's N is {bucket_n}, but must be between 1 and the replica count \
-             {replicas}"
+         {replicas}"
     )]
     Copies {
         /// The number of owners per partition.

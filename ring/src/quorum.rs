@@ -235,8 +235,8 @@ impl FromStr for ConsistencyLevel {
 /// An error from parsing a consistency level.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid consistency level {text:?}: use a number from 1 to n, or one, two, three, \
-         quorum or all"
+    "invalid consistency level {text:?}: use a number from 1 to n, or one, two, three, quorum or \
+     all"
 )]
 pub struct LevelError {
     /// The rejected input.
@@ -266,7 +266,7 @@ pub enum QuorumError {
     /// r exceeds n.
     #[error(
         "r={r} is more than n={n}: a read cannot require more responses than there are \
-             participating owners"
+         participating owners"
     )]
     RAboveN {
         /// The requested r.
@@ -276,8 +276,8 @@ pub enum QuorumError {
     },
     /// w exceeds n.
     #[error(
-        "w={w} is more than n={n}: a write cannot require more acks than there are \
-             participating owners"
+        "w={w} is more than n={n}: a write cannot require more acks than there are participating \
+         owners"
     )]
     WAboveN {
         /// The requested w.
@@ -287,8 +287,8 @@ pub enum QuorumError {
     },
     /// pr exceeds r.
     #[error(
-        "pr={pr} is more than r={r}: pr counts the owners among the r responses; lower pr \
-             or raise r"
+        "pr={pr} is more than r={r}: pr counts the owners among the r responses; lower pr or raise \
+         r"
     )]
     PrAboveR {
         /// The requested pr.
@@ -308,8 +308,8 @@ pub enum QuorumError {
     },
     /// dw exceeds w.
     #[error(
-        "dw={dw} is more than w={w}: dw counts the fsynced acks among the w acks; lower dw \
-             or raise w"
+        "dw={dw} is more than w={w}: dw counts the fsynced acks among the w acks; lower dw or \
+         raise w"
     )]
     DwAboveW {
         /// The requested dw.

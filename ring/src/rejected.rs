@@ -14,8 +14,8 @@ use crate::{Epoch, MemberState, NodeId, Partition};
 pub enum Rejected {
     /// The ring changed after the command was planned.
     #[error(
-        "the change was planned for epoch {planned_for}, but the ring is now at epoch \
-             {current}: create a new plan (`--dry-run`)"
+        "the change was planned for epoch {planned_for}, but the ring is now at epoch {current}: \
+         create a new plan (`--dry-run`)"
     )]
     OtherEpoch {
         /// The epoch for which the command was planned.
@@ -25,8 +25,8 @@ pub enum Rejected {
     },
     /// Moves of an earlier change are still in progress.
     #[error(
-        "{moves} partition moves are in progress: wait for them (`atoll ring moves \
-             --watch`) or cancel them (`atoll ring cancel`)"
+        "{moves} partition moves are in progress: wait for them (`atoll ring moves --watch`) or \
+         cancel them (`atoll ring cancel`)"
     )]
     Busy {
         /// The number of active and scheduled moves.
@@ -40,8 +40,8 @@ pub enum Rejected {
     },
     /// The ID is or was assigned to another node.
     #[error(
-        "node ID {node} has already been assigned and cannot be reused: get a new one with \
-             `atoll cluster invite`"
+        "node ID {node} has already been assigned and cannot be reused: get a new one with `atoll \
+         cluster invite`"
     )]
     IdTaken {
         /// The ID.
@@ -49,8 +49,8 @@ pub enum Rejected {
     },
     /// The member has been removed.
     #[error(
-        "{node} was removed in epoch {epoch} and cannot rejoin under this ID: join as a new \
-             node (`atoll cluster invite`)"
+        "{node} was removed in epoch {epoch} and cannot rejoin under this ID: join as a new node \
+         (`atoll cluster invite`)"
     )]
     WasRemoved {
         /// The removed node.
@@ -60,8 +60,8 @@ pub enum Rejected {
     },
     /// The invitation is unknown.
     #[error(
-        "this join file was already used, has expired, or belongs to another cluster: \
-             create a new one with `atoll cluster invite`"
+        "this join file was already used, has expired, or belongs to another cluster: create a new \
+         one with `atoll cluster invite`"
     )]
     NoInvitation,
     /// The invitation has expired.
@@ -73,13 +73,13 @@ pub enum Rejected {
     /// The limit on current members or on IDs ever assigned has been reached.
     #[error(
         "cannot add a member: a cluster is limited to {MEMBERS_MAX} members at a time and \
-             {REMOVED_MAX} node IDs in total"
+         {REMOVED_MAX} node IDs in total"
     )]
     TooManyMembers,
     /// Too many invitations.
     #[error(
-        "the limit of {INVITATIONS_MAX} unused join files has been reached: use one or wait \
-             until one expires"
+        "the limit of {INVITATIONS_MAX} unused join files has been reached: use one or wait until \
+         one expires"
     )]
     TooManyInvitations,
     /// Another member already uses the address.
@@ -92,8 +92,8 @@ pub enum Rejected {
     },
     /// The weight is 0.
     #[error(
-        "{node} cannot have weight 0: use at least 1, or decommission it (`atoll cluster \
-             leave {node}`)"
+        "{node} cannot have weight 0: use at least 1, or decommission it (`atoll cluster leave \
+         {node}`)"
     )]
     WeightZero {
         /// The node.
@@ -101,8 +101,8 @@ pub enum Rejected {
     },
     /// The change would leave fewer nodes than replicas.
     #[error(
-        "{left} nodes would be left for {replicas} replicas: add a node first (`atoll \
-             cluster invite`), or replace this one (`atoll cluster replace`)"
+        "{left} nodes would be left for {replicas} replicas: add a node first (`atoll cluster \
+         invite`), or replace this one (`atoll cluster replace`)"
     )]
     TooFewLeft {
         /// The number of nodes that would remain.
@@ -138,8 +138,8 @@ pub enum Rejected {
     },
     /// Too many or too few replicas.
     #[error(
-        "cannot use {replicas} replicas: the count must be from {min} (required by buckets) \
-             to {max}; adding nodes (`atoll cluster invite`) allows up to {REPLICAS_MAX}"
+        "cannot use {replicas} replicas: the count must be from {min} (required by buckets) to \
+         {max}; adding nodes (`atoll cluster invite`) allows up to {REPLICAS_MAX}"
     )]
     Replicas {
         /// The requested replica count.

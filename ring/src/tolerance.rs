@@ -98,27 +98,27 @@ impl fmt::Display for Consistency {
             Consistency::Strict { r, w, n, after_power_loss } => {
                 write!(
                     f,
-                    "{r} + {w} > {n}: among {n} owners, any {r} that answer a read overlap \
-                         with any {w} that acknowledged a write"
+                    "{r} + {w} > {n}: among {n} owners, any {r} that answer a read overlap with \
+                     any {w} that acknowledged a write"
                 )?;
                 match after_power_loss {
                     true => Ok(()),
                     false => f.write_str(
-                        "; except after a cluster-wide power failure, which loses writes \
-                             that are not yet fsynced (--dw)",
+                        "; except after a cluster-wide power failure, which loses writes that are \
+                         not yet fsynced (--dw)",
                     ),
                 }
             }
             Consistency::Eventual(EventualReason::TooFew { r, w, n }) => write!(
                 f,
-                "r + w = {r} + {w} is not above n = {n}: a read may query only owners that \
-                     the write has not reached yet"
+                "r + w = {r} + {w} is not above n = {n}: a read may query only owners that the \
+                 write has not reached yet"
             ),
             Consistency::Eventual(EventualReason::FallbacksCount { pr, pw, n }) => write!(
                 f,
-                "fallbacks may substitute for owners, and pr + pw = {pr} + {pw} is not \
-                     above n = {n}: if owners are unreachable, a read may miss a write until its \
-                     hint is delivered (--strict counts owners only)"
+                "fallbacks may substitute for owners, and pr + pw = {pr} + {pw} is not above n = \
+                 {n}: if owners are unreachable, a read may miss a write until its hint is \
+                 delivered (--strict counts owners only)"
             ),
         }
     }

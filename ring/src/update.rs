@@ -110,8 +110,8 @@ pub enum FollowError {
     OtherCluster,
     /// Entries are missing. The caller should request the entries after `have`.
     #[error(
-        "gap in the view update: the view is at epoch {have}, but the next entry is for \
-             epoch {next}"
+        "gap in the view update: the view is at epoch {have}, but the next entry is for epoch \
+         {next}"
     )]
     Gap {
         /// The last epoch that was applied.

@@ -277,8 +277,8 @@ pub(crate) fn pending_work(status: &NodeStatus) -> Option<String> {
         Some(format!("has {hints} pending hints"))
     } else if *unverified_partitions > 0 || *unverified_keys > 0 {
         Some(format!(
-            "has {unverified_partitions} unverified partitions and {unverified_keys} \
-                 unverified keys"
+            "has {unverified_partitions} unverified partitions and {unverified_keys} unverified \
+             keys"
         ))
     } else if status.quarantined_ranges > 0 {
         Some(format!("has {} quarantined key ranges", status.quarantined_ranges))

@@ -49,8 +49,8 @@ pub fn failed_up(error: UpError) -> CliError {
             }
         }
         UpError::MissingSpec { .. } => CliError::refused(message).hint(
-            "restore that file from the original directory, or restore a backup under \
-                 another name: atoll cluster restore --help",
+            "restore that file from the original directory, or restore a backup under another \
+             name: atoll cluster restore --help",
         ),
         UpError::NoPorts(_) => CliError::refused(message).hint("use a lower --base-port"),
         UpError::PortTaken { port, .. } => CliError::new(Exit::Other, message).hint(format!(
@@ -60,8 +60,8 @@ pub fn failed_up(error: UpError) -> CliError {
             "atoll testnet down {name}, then up with --allow-faults: its data is kept"
         )),
         UpError::SmokeCheck { .. } => CliError::new(Exit::Other, message).hint(
-            "check the logs with `atoll testnet logs` and the active faults with `atoll \
-                     testnet fault ls`",
+            "check the logs with `atoll testnet logs` and the active faults with `atoll testnet \
+             fault ls`",
         ),
         UpError::Credentials(error) => failed_credentials(&error),
         UpError::Interrupted => interrupted(),

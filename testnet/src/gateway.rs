@@ -47,8 +47,8 @@ pub struct TestnetGateway {
 pub enum TestnetGatewayError {
     /// Another process is listening on the port.
     #[error(
-        "TCP port {port} is in use by another program; stop it and retry. To find it: ss \
-             -tlnp 'sport = :{port}'"
+        "TCP port {port} is in use by another program; stop it and retry. To find it: ss -tlnp \
+         'sport = :{port}'"
     )]
     PortTaken {
         /// The port.

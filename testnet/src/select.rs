@@ -55,8 +55,8 @@ pub struct RandomSample {
 /// An error from parsing a selector.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid node selector {text:?}: expected n3 or 3, all, minority, majority, zone:ZONE \
-         or owners-of:KEY"
+    "invalid node selector {text:?}: expected n3 or 3, all, minority, majority, zone:ZONE or \
+     owners-of:KEY"
 )]
 pub struct InvalidSelector {
     /// The invalid text.

@@ -92,8 +92,8 @@ pub enum SpecError {
     },
     /// Zones out of range.
     #[error(
-        "cannot use {zones} zones with {nodes} nodes: expected at least one zone and at \
-             most one per node"
+        "cannot use {zones} zones with {nodes} nodes: expected at least one zone and at most one \
+         per node"
     )]
     Zones {
         /// The requested number of zones.
@@ -117,8 +117,8 @@ pub enum SpecError {
     View(#[from] ViewError),
     /// An option conflicts with the saved settings.
     #[error(
-        "--{option} {requested} conflicts with the saved settings of testnet {name}: \
-             {option} = {saved}"
+        "--{option} {requested} conflicts with the saved settings of testnet {name}: {option} = \
+         {saved}"
     )]
     Contradiction {
         /// The testnet.
@@ -164,7 +164,7 @@ impl SpecError {
             SpecError::Partitions(_) => Some("--partitions 1024".into()),
             SpecError::Contradiction { name, option, .. } => Some(format!(
                 "omit --{option}, choose another --name, or remove the testnet first: atoll \
-                     testnet down {name} --remove"
+                 testnet down {name} --remove"
             )),
             SpecError::Format { path, .. } | SpecError::Malformed { path, .. } => {
                 let dir = path.parent().unwrap_or(path);

@@ -58,8 +58,8 @@ pub enum UpError {
     NoPorts(#[from] NoPorts),
     /// A saved port is now used by another process.
     #[error(
-        "UDP port {port} of {node} is in use by another program, and a testnet's ports \
-             cannot be changed"
+        "UDP port {port} of {node} is in use by another program, and a testnet's ports cannot be \
+         changed"
     )]
     PortTaken {
         /// The node.

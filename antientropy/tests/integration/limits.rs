@@ -241,12 +241,12 @@ fn errors_state_the_limit_and_the_remedy() {
     assert_eq!(
         text(ChangeError::WrongKind { operation: "add", kind: Kind::Counter }),
         "cannot apply add to a counter: use an operation of that kind, or a key or field of \
-             another kind"
+         another kind"
     );
     assert_eq!(
         text(ChangeError::TooManyElements { elements: 1001, elements_max: 1000 }),
-        "the set would have 1001 elements, but the limit is 1000: remove some, or spread \
-             them over several keys"
+        "the set would have 1001 elements, but the limit is 1000: remove some, or spread them over \
+         several keys"
     );
     assert_eq!(
         text(ChangeError::CounterOverflow),

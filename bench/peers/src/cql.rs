@@ -53,8 +53,8 @@ impl Cql {
         // reused.
         let keyspace = format!("atoll_bench_{copies}");
         let create = format!(
-            "CREATE KEYSPACE IF NOT EXISTS {keyspace} WITH replication = \
-             {{'class': 'NetworkTopologyStrategy', 'replication_factor': {copies}}}"
+            "CREATE KEYSPACE IF NOT EXISTS {keyspace} WITH replication = {{'class': \
+             'NetworkTopologyStrategy', 'replication_factor': {copies}}}"
         );
         session.query_unpaged(create, ()).await?;
         let create =

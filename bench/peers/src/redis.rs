@@ -130,16 +130,16 @@ impl PeerStore for Redis {
         let (ReplicaWait::Received(waits_for) | ReplicaWait::Fsynced(waits_for)) = self.wait;
         if waits_for > replicas {
             return Err(PeerError(format!(
-                "puts are configured to wait for {waits_for} replicas, but only {replicas} \
-                     are online"
+                "puts are configured to wait for {waits_for} replicas, but only {replicas} are \
+                 online"
             )));
         }
         let fsync = self.fsync().await?;
         let (fsynced_by, note) = match (self.wait, fsync.as_str()) {
             (ReplicaWait::Fsynced(_), _) if !self.supports("WAITAOF").await? => {
                 return Err(PeerError(format!(
-                    "Redis {version} does not support WAITAOF; use `wait` instead of \
-                         `waitaof` to count replicas that have received a put"
+                    "Redis {version} does not support WAITAOF; use `wait` instead of `waitaof` to \
+                     count replicas that have received a put"
                 )));
             }
             (ReplicaWait::Fsynced(replicas), _) => (1 + replicas, None),

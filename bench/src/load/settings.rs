@@ -339,8 +339,7 @@ pub enum SettingsError {
     ReadRatio(f64),
     /// An operation ratio is out of range, or the ratios add up to more than 1.
     #[error(
-        "reads, inserts and read-modify-writes: each ratio must be 0 to 1, and their sum at \
-             most 1"
+        "reads, inserts and read-modify-writes: each ratio must be 0 to 1, and their sum at most 1"
     )]
     Mix,
     /// The minimum value size exceeds the maximum.
@@ -356,8 +355,8 @@ pub enum SettingsError {
     NoTime,
     /// No probe delay fits within the run, or one is too long.
     #[error(
-        "invalid probe delays: at least one must be shorter than the run, and none may \
-             exceed {max:?}"
+        "invalid probe delays: at least one must be shorter than the run, and none may exceed \
+         {max:?}"
     )]
     ProbeTimes {
         /// The maximum delay.
@@ -365,8 +364,8 @@ pub enum SettingsError {
     },
     /// A fault would start or end after the end of the run.
     #[error(
-        "{description} would last until {until:?}, but the run ends after {length:?}; \
-             extend the run or schedule the fault earlier"
+        "{description} would last until {until:?}, but the run ends after {length:?}; extend the \
+         run or schedule the fault earlier"
     )]
     FaultOutlastsRun {
         /// The fault.
@@ -379,7 +378,7 @@ pub enum SettingsError {
     /// A fault has no end, but the durability check needs all owners to respond.
     #[error(
         "{description} has no end, but the durability check reads from all nodes; give it a \
-             duration, as in `at 5s {description} for 10s`"
+         duration, as in `at 5s {description} for 10s`"
     )]
     FaultDuringDurabilityCheck {
         /// The fault.
@@ -394,7 +393,7 @@ pub enum SettingsError {
     /// Some writers would have no key.
     #[error(
         "{keys} keys cannot be divided among {writers} writers: use more keys, a lower \
-             concurrency, or shared keys"
+         concurrency, or shared keys"
     )]
     FewerKeysThanWriters {
         /// The number of keys.

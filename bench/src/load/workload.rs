@@ -51,8 +51,8 @@ pub enum Workload {
 pub enum WorkloadParseError {
     /// Workload E.
     #[error(
-        "workload e is not supported because it needs range scans, and keys are hashed onto \
-             the ring; use d for the same insert ratio or b for the same read ratio"
+        "workload e is not supported because it needs range scans, and keys are hashed onto the \
+         ring; use d for the same insert ratio or b for the same read ratio"
     )]
     Scans,
     /// Any other unknown name.

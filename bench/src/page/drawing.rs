@@ -64,7 +64,7 @@ impl SvgDrawing {
         let [width, height] = [width, height].map(Coordinate);
         self.add(format_args!(
             "<rect class=\"{class}\" x=\"{x}\" y=\"{y}\" width=\"{width}\" \
-                 height=\"{height}\">{}</rect>",
+             height=\"{height}\">{}</rect>",
             Tip(tip)
         ));
     }
@@ -115,7 +115,7 @@ impl SvgDrawing {
         let name = Escaped(name);
         format!(
             "<svg class=\"{class}\" viewBox=\"0 0 {width} {height}\" role=\"img\" \
-                 aria-label=\"{name}\">\n{body}</svg>\n"
+             aria-label=\"{name}\">\n{body}</svg>\n"
         )
     }
 }

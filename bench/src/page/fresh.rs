@@ -19,7 +19,7 @@ use crate::{
 
 const PROBED: Series = Series { class: "probed", name: "probes", shape: MarkerShape::Circle };
 const LOAD_READS: Series =
-    Series { class: "met", name: "workload reads", shape: MarkerShape::Square };
+    Series { class: "workload", name: "workload reads", shape: MarkerShape::Square };
 const PREDICTED: Series =
     Series { class: "predicted", name: "predicted", shape: MarkerShape::Diamond };
 
@@ -63,8 +63,8 @@ pub fn figure(report: &BenchReport) -> Option<PageFigure> {
 
 fn caption(report: &BenchReport) -> String {
     let mut text =
-        "Bars are 95 % confidence intervals. A hollow marker had no stale read and is drawn \
-             at 1 - 3/n, the highest value that n reads can establish."
+        "Bars are 95 % confidence intervals. A hollow marker had no stale read and is drawn at 1 - \
+         3/n, the highest value that n reads can establish."
             .to_owned();
     if let Some(prediction) = &report.prediction {
         text += &format!(" Latencies used for the prediction: {}", prediction.source);

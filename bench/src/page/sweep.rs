@@ -34,12 +34,12 @@ pub fn figure(report: &SweepReport) -> Option<PageFigure> {
     };
     Some(PageFigure {
         title: "Read latency against the probability of an immediately fresh read".into(),
-        caption: "Up and to the left is better. Reads were sent as soon as the write was \
-                 acknowledged. A hollow marker had no stale read and is drawn at 1 - 3/n, the \
-                 highest value that n reads can establish. Pareto optimality also considers \
-                 write latency, throughput and fault tolerance, so an optimal setting may look \
-                 dominated in this chart."
-            .into(),
+        caption:
+            "Up and to the left is better. Reads were sent as soon as the write was acknowledged. \
+             A hollow marker had no stale read and is drawn at 1 - 3/n, the highest value that n \
+             reads can establish. Pareto optimality also considers write latency, throughput and \
+             fault tolerance, so an optimal setting may look dominated in this chart."
+                .into(),
         series: vec![FRONT, OTHER],
         drawings: [ChartLayout::Wide, ChartLayout::Narrow].map(|layout| draw(&points, layout)),
         is_half: false,

@@ -69,8 +69,8 @@ pub fn figure(report: &BenchReport) -> Option<PageFigure> {
     let mut caption = match step {
         ..=1.0 => "Each point is one second.".to_owned(),
         step => format!(
-            "Each point is {step} seconds, or more on a narrow screen. The band behind a \
-                 line spans the lowest to the highest single second."
+            "Each point is {step} seconds, or more on a narrow screen. The band behind a line \
+             spans the lowest to the highest single second."
         ),
     };
     let rows = report.spans(1);

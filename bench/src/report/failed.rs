@@ -21,8 +21,8 @@ impl BenchReport {
             ended.map(|reason| format!("ended early, after {:.1} s: {reason}", self.seconds));
         let silent = self.stalled_since_s.map(|since| {
             format!(
-                "no operation succeeded after {since:.1} s; all rates are averaged over the \
-                     entire run, including the stall"
+                "no operation succeeded after {since:.1} s; all rates are averaged over the entire \
+                 run, including the stall"
             )
         });
         let plan = self.schedule.iter().flat_map(|schedule| schedule.warnings.clone());
@@ -36,7 +36,7 @@ impl BenchReport {
         let unreported = self.nodes.silent.iter().map(|(node, reason)| {
             format!(
                 "{node} did not report its resource usage and is excluded from the node \
-                     statistics: {reason}"
+                 statistics: {reason}"
             )
         });
         let generator = self.load_generator.warning.clone();
@@ -65,9 +65,8 @@ impl BenchReport {
             let found = self.durability_check.filter(|found| found.settled_s.is_none())?;
             let (lost, resurrected, unread) = (found.lost, found.resurrected, found.unread);
             Some(format!(
-                "durability check failed: {lost} acknowledged writes were lost, \
-                     {resurrected} overwritten values were resurrected, and {unread} keys could \
-                     not be read"
+                "durability check failed: {lost} acknowledged writes were lost, {resurrected} \
+                 overwritten values were resurrected, and {unread} keys could not be read"
             ))
         };
         kinds.into_iter().find_map(check_kind).or_else(check_durability)

@@ -35,15 +35,15 @@ impl ScheduleStats {
         if skipped > 0 {
             warnings.push(format!(
                 "{skipped} of {arrivals} arrivals were skipped because {} operations were \
-                     outstanding; the cluster did not keep up, and the latencies cover only the \
-                     operations that were sent",
+                 outstanding; the cluster did not keep up, and the latencies cover only the \
+                 operations that were sent",
                 settings.outstanding_max,
             ));
         }
         if let Some(slip) = slip_ms.filter(|_| slipped) {
             warnings.push(format!(
                 "the load generator sent operations late, by {} ms at p99; that part of the \
-                     latency is not caused by the cluster",
+                 latency is not caused by the cluster",
                 slip.p99,
             ));
         }

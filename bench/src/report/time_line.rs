@@ -81,13 +81,13 @@ impl fmt::Display for FaultConvergence {
                 write!(
                     out,
                     "replicas converged {after_s:.2} s later; until then {differed} of \
-                         {keys_checked} keys differed"
+                     {keys_checked} keys differed"
                 )
             }
             None => write!(
                 out,
-                "too few keys were checked to determine when replicas converged: {differed} \
-                     of {keys_checked} differed"
+                "too few keys were checked to determine when replicas converged: {differed} of \
+                 {keys_checked} differed"
             ),
         }
     }

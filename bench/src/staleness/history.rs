@@ -271,8 +271,8 @@ mod tests {
     #[test]
     fn versions_behind_are_counted() {
         check(
-            "put a1 over -; put b1 over a1; put a2 over a1 b1; \
-             read a1 b1 a2; read a1 b1; read a1; read -",
+            "put a1 over -; put b1 over a1; put a2 over a1 b1; read a1 b1 a2; read a1 b1; read a1; \
+             read -",
             &[Fresh, Stale(1), Stale(2), Stale(3)],
         );
     }
@@ -288,8 +288,8 @@ mod tests {
     #[test]
     fn read_must_cover_all_siblings() {
         check(
-            "put a1 over -; put b1 over -; read a1 b1; read a1; read b1; \
-             put c1 over a1 b1; read a1 b1 c1; read a1 b1",
+            "put a1 over -; put b1 over -; read a1 b1; read a1; read b1; put c1 over a1 b1; read \
+             a1 b1 c1; read a1 b1",
             &[Fresh, Stale(1), Stale(1), Fresh, Stale(1)],
         );
     }

@@ -50,14 +50,14 @@ pub fn durability_check(found: &DurabilityCheckResult) -> String {
     let DurabilityCheckResult { keys, lost, resurrected, unread, settled_s } = *found;
     if let Some(settled_s) = settled_s {
         return format!(
-            "durability check: no lost or resurrected writes in {} keys (converged \
-                 {settled_s:.1} s after the load)",
+            "durability check: no lost or resurrected writes in {} keys (converged {settled_s:.1} \
+             s after the load)",
             grouped(keys)
         );
     }
     format!(
-        "durability check failed: in {} keys, {} acknowledged writes were lost, {} \
-             overwritten values were resurrected, and {} keys could not be read from all owners",
+        "durability check failed: in {} keys, {} acknowledged writes were lost, {} overwritten \
+         values were resurrected, and {} keys could not be read from all owners",
         grouped(keys),
         grouped(lost),
         grouped(resurrected),
@@ -71,8 +71,8 @@ fn verdict(found: &Probes) -> String {
         (0, _) => "probes: none completed".to_owned(),
         (writes, 0) => {
             return format!(
-                "probes: all {} reads returned the preceding write at every delay; over \
-                     {:.2} % are fresh with 95 % confidence{}",
+                "probes: all {} reads returned the preceding write at every delay; over {:.2} % \
+                 are fresh with 95 % confidence{}",
                 grouped(writes),
                 ProbeDelayStats::new(0, 0, writes, writes).ceiling() * 100.0,
                 unanswered(found),
@@ -162,8 +162,8 @@ mod tests {
         };
         assert_eq!(
             prediction(&expected),
-            "predicted (measured by 3 nodes): read p99 1.2 ms, write p99 7.0 ms; 90.00 % of \
-                 reads fresh immediately, 99.9 % after 2.0 ms; use --probe to measure"
+            "predicted (measured by 3 nodes): read p99 1.2 ms, write p99 7.0 ms; 90.00 % of reads \
+             fresh immediately, 99.9 % after 2.0 ms; use --probe to measure"
         );
         expected.rms_error_points = Some(0.72);
         assert!(prediction(&expected).ends_with("freshness 0.7 percentage points"));
@@ -181,8 +181,8 @@ mod tests {
         check(&[], "probes: none completed", 0);
         check(
             &[(0, 100, 100), (1000, 200, 200)],
-            "probes: all 300 reads returned the preceding write at every delay; over 99.00 \
-                 % are fresh with 95 % confidence",
+            "probes: all 300 reads returned the preceding write at every delay; over 99.00 % are \
+             fresh with 95 % confidence",
             0,
         );
         check(
@@ -192,14 +192,14 @@ mod tests {
         );
         check(
             &[(0, 100, 60), (1000, 100, 100)],
-            "probes: 40 of 200 reads missed the preceding write; 99.9 % were fresh after \
-                 1.0 ms, based on only 100 reads",
+            "probes: 40 of 200 reads missed the preceding write; 99.9 % were fresh after 1.0 ms, \
+             based on only 100 reads",
             2,
         );
         check(
             &[(0, 100, 60), (1000, 100, 90)],
-            "probes: 50 of 200 reads missed the preceding write; 99.9 % freshness was not \
-                 reached at any delay",
+            "probes: 50 of 200 reads missed the preceding write; 99.9 % freshness was not reached \
+             at any delay",
             2,
         );
     }

@@ -147,15 +147,15 @@ fn load_type(report: &BenchReport) -> String {
     if let (true, Some(probes)) = (run.load == "probes", &report.probes) {
         let per_s = probes.writes as f64 / report.seconds;
         return format!(
-            "probes only, {} per second: each is a write, then a read at a fixed delay \
-                 after its ack",
+            "probes only, {} per second: each is a write, then a read at a fixed delay after its \
+             ack",
             grouped_rate(per_s)
         );
     }
     match (run.rate.zip(run.arrivals), run.concurrency) {
         (Some((rate, arrivals)), _) => format!(
-            "open loop, {} operations per second {}: latency is measured from the scheduled \
-                 send time",
+            "open loop, {} operations per second {}: latency is measured from the scheduled send \
+             time",
             grouped(rate.into()),
             match arrivals {
                 Arrivals::Poisson => "with Poisson arrivals",
@@ -163,8 +163,8 @@ fn load_type(report: &BenchReport) -> String {
             },
         ),
         (None, concurrency) => format!(
-            "closed loop, concurrency {}{}: latency excludes waiting to be sent; use --rate \
-                 N to include it",
+            "closed loop, concurrency {}{}: latency excludes waiting to be sent; use --rate N to \
+             include it",
             grouped(concurrency.unwrap_or_default().into()),
             if run.concurrency_is_default { " (default; set with -c)" } else { "" },
         ),
@@ -323,8 +323,7 @@ fn consistency(report: &BenchReport) -> Vec<SummaryBlock> {
     }
     if report.siblings.reads > 0 {
         lines.push(format!(
-            "siblings: {} reads returned several values; mean {:.2} values per non-empty \
-                 read ({})",
+            "siblings: {} reads returned several values; mean {:.2} values per non-empty read ({})",
             grouped(report.siblings.reads),
             report.siblings.values_mean.unwrap_or_default(),
             siblings(&report.siblings.reads_by_values),
@@ -346,8 +345,8 @@ fn transfers(found: &Transfers) -> [String; 3] {
     let Transfers { acknowledged, unknown, counted, snapshots, wrong, sum, expected } = found;
     [
         format!(
-            "transfers: {acknowledged} acknowledged, {unknown} with unknown outcome, \
-                 {counted} applied"
+            "transfers: {acknowledged} acknowledged, {unknown} with unknown outcome, {counted} \
+             applied"
         ),
         format!("snapshots with a wrong total: {} of {snapshots}", wrong.len()),
         format!("final total: {sum}, expected {expected}"),
@@ -387,7 +386,7 @@ fn sessions(found: &Sessions) -> impl Iterator<Item = String> {
     let writes = (monotonic_writes.violated + writes_follow_reads.violated > 0).then(|| {
         format!(
             "{} sessions: monotonic writes {}, writes follow reads {}; values that were not \
-                 superseded remain as siblings",
+             superseded remain as siblings",
             grouped(count.into()),
             describe("writes", monotonic_writes),
             describe("writes", writes_follow_reads),
@@ -444,8 +443,8 @@ fn stale_reads(found: &Staleness) -> String {
     }
     if let Some((age, window)) = found.out_of_date_ms.zip(found.window_ms) {
         text += &format!(
-            "; age of stale data: p50 {} ms, max {} ms; inconsistency window of {} missed \
-                 writes: p50 {} ms",
+            "; age of stale data: p50 {} ms, max {} ms; inconsistency window of {} missed writes: \
+             p50 {} ms",
             milliseconds(age.p50),
             milliseconds(age.max),
             grouped(found.writes_missed),

@@ -113,7 +113,7 @@ fn sweep_marks(report: &SweepReport) -> Vec<&'static str> {
         (
             any(|row| !row.knee.on_time),
             "!: the load generator was more than 1 ms behind schedule, which inflates the \
-                 latencies",
+             latencies",
         ),
     ];
     marks.into_iter().filter(|(applies, _)| *applies).map(|(_, legend)| legend).collect()

@@ -168,8 +168,8 @@ fn notes(
         if !is_reachable(*node, statuses) && is_involved && !is_dead && declared_dead != Some(*node)
         {
             warn(format!(
-                "{node} is not responding: its moves will wait until it returns or you run \
-                     `atoll cluster leave --dead {node}`"
+                "{node} is not responding: its moves will wait until it returns or you run `atoll \
+                 cluster leave --dead {node}`"
             ));
         }
     }

@@ -341,8 +341,8 @@ fn check_complete(missing: &BTreeSet<String>) -> CliResult<()> {
     }
     let missing = missing.iter().cloned().collect::<Vec<_>>().join(", ");
     let message = format!(
-        "{missing} could not be reached and may still serve the user until the change is \
-             received from another node"
+        "{missing} could not be reached and may still serve the user until the change is received \
+         from another node"
     );
     Err(CliError::new(Exit::Degraded, message)
         .hint("the change is stored; run `atoll status` to see which nodes are down"))
@@ -445,7 +445,7 @@ pub async fn show(
     }
     if access.is_suspended() {
         footer += "\nSuspended after a restore: only operators are served. If the above is \
-                 correct, run: atoll cluster grants --confirm";
+                   correct, run: atoll cluster grants --confirm";
     }
     let rows = grants.map(|(principal, permission, target)| cells![principal, permission, target]);
     output::table(format, &document, &["PRINCIPAL", "PERMISSION", "BUCKETS"], rows, &footer);

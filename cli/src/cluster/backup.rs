@@ -70,7 +70,7 @@ pub struct BackupArgs {
 /// The default of `--max-pause`: half of the default request timeout.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
-fn parse_max_pause(text: &str) -> CliResult<Duration, String> {
+fn parse_max_pause(text: &str) -> Result<Duration, String> {
     let pause = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     let is_valid = (Duration::from_millis(10)..=PAUSE_MAX).contains(&pause);
     is_valid.then_some(pause).ok_or_else(|| "the pause must be from 10ms to 5s".into())
@@ -127,7 +127,7 @@ impl BackupTransport for BackupSource {
         node: NodeId,
         request: BackupRequest,
         timeout: Duration,
-    ) -> CliResult<BackupPage, RequestError> {
+    ) -> Result<BackupPage, RequestError> {
         self.0.backup_page(node, request, timeout).await
     }
 }
@@ -217,7 +217,7 @@ fn verify_and_print(dir: &Path, view: Option<&View>, format: OutputFormat) -> Cl
     if *damaged_rows > 0 {
         output::warn(format!(
             "{damaged_rows} rows or key ranges were already corrupt on their nodes; after a \
-                 restore they are repaired from other replicas, or unreadable if there is none"
+             restore they are repaired from other replicas, or unreadable if there is none"
         ));
     }
     Ok(())
@@ -313,12 +313,12 @@ fn backup_error(error: BackupError<RequestError>) -> CliError {
             format!("the backup would be incomplete: {uncovered}"),
             match uncovered.incomplete.is_empty() {
                 true => {
-                    "start these nodes and include them; if a node is lost, remove it with \
-                         `atoll cluster leave --dead` and wait until its partitions have moved"
+                    "start these nodes and include them; if a node is lost, remove it with `atoll \
+                     cluster leave --dead` and wait until its partitions have moved"
                 }
                 false => {
-                    "retry when `atoll status` shows that recovery has finished; if it \
-                          cannot finish, see `atoll repair run --accept-loss`"
+                    "retry when `atoll status` shows that recovery has finished; if it cannot \
+                     finish, see `atoll repair run --accept-loss`"
                 }
             }
             .into(),
@@ -344,8 +344,8 @@ fn node_error(node: NodeId, error: &RequestError) -> CliError {
     let is_down = matches!(error, RequestError::Unreachable { .. } | RequestError::TimedOut { .. });
     match is_down {
         true => CliError::new(failed.exit, message).hint(format!(
-            "start {node}, or exclude it with --without {node}; the other nodes have \
-                 replicas of its data"
+            "start {node}, or exclude it with --without {node}; the other nodes have replicas of \
+             its data"
         )),
         false => CliError::new(failed.exit, message).hint("check `atoll status`, then retry"),
     }
@@ -360,8 +360,8 @@ impl From<BackupSetError> for CliError {
                 failed.hint("name a new directory, or add --verify to verify the existing backup")
             }
             BackupSetError::Incomplete { .. } => failed.hint(
-                "use the directory that `atoll cluster backup` reported, or an earlier backup \
-                 if that command was interrupted",
+                "use the directory that `atoll cluster backup` reported, or an earlier backup if \
+                 that command was interrupted",
             ),
             BackupSetError::Corrupt { .. } => {
                 failed.hint("use another copy of this backup, or an earlier backup")

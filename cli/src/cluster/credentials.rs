@@ -114,18 +114,18 @@ fn print_result(dir: &Path, cluster: &ClusterDir, format: OutputFormat) {
         .map(|member| cells![member.id, member.address, cluster.node_dir(member.id).display()]);
     let headings = ["NODE", "ADDRESS", "DIRECTORY"];
     let footer = "\nCopy each directory to its host and run: atoll cluster restore BACKUP --config \
-             node.toml --whole-cluster";
+                  node.toml --whole-cluster";
     output::table(format, &document, &headings, rows, footer);
 }
 
-fn parse_node_address(text: &str) -> CliResult<(NodeId, SocketAddr), String> {
+fn parse_node_address(text: &str) -> Result<(NodeId, SocketAddr), String> {
     let (node, address) =
         text.split_once('=').ok_or("expected NODE=IP:PORT, e.g. n1=10.1.0.1:7400")?;
     let node = node.parse().map_err(|error: atoll_ring::IdError| error.to_string())?;
     let address = address.parse().map_err(|_| {
         format!(
-            "invalid address {address:?}: expected IP:PORT, e.g. 10.1.0.1:7400; host names \
-                 are not resolved"
+            "invalid address {address:?}: expected IP:PORT, e.g. 10.1.0.1:7400; host names are not \
+             resolved"
         )
     })?;
     Ok((node, address))

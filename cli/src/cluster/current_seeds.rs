@@ -59,7 +59,7 @@ pub async fn issue_and_try(
         }
     }
     let message = "no certificate was issued: this name is revoked, and the cluster's revocations \
-             cannot be read with the operator profile in this directory";
+                   cannot be read with the operator profile in this directory";
     Err(CliError::refused(message).hint("rerun with --cluster and a valid operator profile"))
 }
 
@@ -97,9 +97,9 @@ async fn write_seeds(
         }
         Err(_) => {
             output::warn(
-                "no node is reachable, so the profile lists the locally known addresses; it \
-                     is updated on first use. If this name was revoked from another host, the \
-                     certificate will be rejected",
+                "no node is reachable, so the profile lists the locally known addresses; it is \
+                 updated on first use. If this name was revoked from another host, the certificate \
+                 will be rejected",
             );
             (CertificateTrial::NoAnswer, profile.seeds.into_iter().collect())
         }

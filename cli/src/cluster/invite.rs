@@ -68,8 +68,8 @@ pub async fn run(args: InviteArgs, cluster: Option<&str>, format: OutputFormat) 
     if view.cluster() != credentials.view().cluster() {
         let (local_cluster, remote_cluster) = (credentials.view().cluster(), view.cluster());
         let message = format!(
-            "the directory belongs to cluster {local_cluster}, but {profile} connects to \
-                 cluster {remote_cluster}"
+            "the directory belongs to cluster {local_cluster}, but {profile} connects to cluster \
+             {remote_cluster}"
         );
         return Err(CliError::refused(message)
             .hint("use a DIR and a --cluster that belong to the same cluster"));
@@ -107,9 +107,9 @@ pub async fn run(args: InviteArgs, cluster: Option<&str>, format: OutputFormat) 
     let name = out.file_name().unwrap_or_default().to_string_lossy();
     let out = out.display();
     let summary = format!(
-        "\x1b[1mwrote {out}\x1b[0m for {node}, valid for one use until {until}. Copy it \
-             securely to the new host and run:\n  atoll cluster join {name} --listen IP:PORT \
-             --dir /etc/atoll/{node}"
+        "\x1b[1mwrote {out}\x1b[0m for {node}, valid for one use until {until}. Copy it securely \
+         to the new host and run:\n  atoll cluster join {name} --listen IP:PORT --dir \
+         /etc/atoll/{node}"
     );
     output::print_result(format, &document, format!("{node}\t{out}\t{until}"), summary);
     Ok(())

@@ -160,8 +160,8 @@ async fn from_file(
     } else {
         // stdout is reserved for the result of the change
         eprintln!(
-            "\x1b[1m{node} is registered\x1b[0m at epoch {} and owns no partitions yet. \
-                 Start it (--first-start is needed only once):\n  {start}",
+            "\x1b[1m{node} is registered\x1b[0m at epoch {} and owns no partitions yet. Start it \
+             (--first-start is needed only once):\n  {start}",
             view.epoch()
         );
         if register_only {
@@ -243,7 +243,7 @@ async fn wait_until_reachable(client: &Arc<Client>, node: NodeId) -> CliResult<(
             line.clear();
             let message = format!(
                 "timed out waiting for {node} to start; it remains registered and owns no \
-                     partitions"
+                 partitions"
             );
             return Err(CliError::new(Exit::Timeout, message)
                 .hint(format!("start it, then run: atoll cluster join {node}")));

@@ -54,8 +54,8 @@ pub async fn run(
         epoch: epoch.0,
     };
     let summary = format!(
-        "\x1b[1mchanged the address of {node} to {address}\x1b[0m at epoch {epoch}. Set it \
-             in its node.toml, then start the node:\n  listen = \"{address}\""
+        "\x1b[1mchanged the address of {node} to {address}\x1b[0m at epoch {epoch}. Set it in its \
+         node.toml, then start the node:\n  listen = \"{address}\""
     );
     output::print_result(format, &document, epoch, summary);
     Ok(())

@@ -100,15 +100,15 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
     let others = recovery.view().voters().iter().filter(|voter| **voter != from);
     let others: Vec<String> = others.map(NodeId::to_string).collect();
     eprintln!(
-        "The membership log of cluster {} will continue from {from} at epoch {epoch}, \
-             without {}.\nChanges known only to those voters will be discarded. Wipe them before \
-             they are ever started again.",
+        "The membership log of cluster {} will continue from {from} at epoch {epoch}, without \
+         {}.\nChanges known only to those voters will be discarded. Wipe them before they are ever \
+         started again.",
         profile.cluster,
         if others.is_empty() { "any other voter".into() } else { others.join(", ") },
     );
     eprintln!(
-        "Revocations and ungrants that are known only to lost nodes and not recorded on \
-             this host will also be discarded. {from} will have:\n{}",
+        "Revocations and ungrants that are known only to lost nodes and not recorded on this host \
+         will also be discarded. {from} will have:\n{}",
         AccessReport::new(&access, &config).lines()
     );
     if !args.yes && prompt(&format!("Type {from} to confirm: "))?.trim() != from.to_string() {
@@ -125,8 +125,8 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
         epoch: epoch.0,
     };
     let summary = format!(
-        "\x1b[1mrecovered\x1b[0m from {from} at epoch {epoch}. Start it, then remove each \
-             lost node:\n  atoll cluster leave --dead NODE"
+        "\x1b[1mrecovered\x1b[0m from {from} at epoch {epoch}. Start it, then remove each lost \
+         node:\n  atoll cluster leave --dead NODE"
     );
     output::print_result(format, &document, epoch, summary);
     Ok(())

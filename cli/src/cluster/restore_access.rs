@@ -126,10 +126,9 @@ impl AccessReport {
     pub fn warn_if_suspended(&self) {
         if self.suspended {
             output::warn(
-                "access removed after the backup may have been restored, so only operators \
-                     are served. After starting the cluster, repeat any missing `revoke` and \
-                     `ungrant` (those of operators first), then run: atoll cluster grants \
-                     --confirm",
+                "access removed after the backup may have been restored, so only operators are \
+                 served. After starting the cluster, repeat any missing `revoke` and `ungrant` \
+                 (those of operators first), then run: atoll cluster grants --confirm",
             );
         }
     }

@@ -79,7 +79,7 @@ pub async fn run(
 }
 
 /// Combines the updates and removals into one operation.
-fn operation(changes: Vec<FieldUpdate>, remove: Vec<FieldPath>) -> CliResult<Operation, String> {
+fn operation(changes: Vec<FieldUpdate>, remove: Vec<FieldPath>) -> Result<Operation, String> {
     let mut root = Vec::new();
     for FieldUpdate { path, operation } in changes {
         insert(&mut root, &path.0, FieldChange::Change(operation))?;
@@ -94,7 +94,7 @@ fn insert(
     into: &mut Vec<(MapField, FieldChange)>,
     path: &[MapField],
     change: FieldChange,
-) -> CliResult<(), String> {
+) -> Result<(), String> {
     let [field, rest @ ..] = path else { return Err("the field name must not be empty".into()) };
     let at = into.iter().position(|(existing, _)| existing == field);
     let conflict = || {
@@ -139,7 +139,7 @@ fn insert(
     }
 }
 
-fn parse_path(text: &str) -> CliResult<FieldPath, String> {
+fn parse_path(text: &str) -> Result<FieldPath, String> {
     let (path, rest) = path(text)?;
     match rest {
         "" => Ok(path),
@@ -149,7 +149,7 @@ fn parse_path(text: &str) -> CliResult<FieldPath, String> {
     }
 }
 
-fn parse_change(text: &str) -> CliResult<FieldUpdate, String> {
+fn parse_change(text: &str) -> Result<FieldUpdate, String> {
     let (path, rest) = path(text)?;
     let kind = path.0.last().expect("a path has a field").kind;
     let operation = match (split(rest), kind) {
@@ -171,7 +171,7 @@ fn parse_change(text: &str) -> CliResult<FieldUpdate, String> {
 }
 
 /// Parses a set element in plain or escaped form.
-fn parse_element(element: &str) -> CliResult<Bytes, String> {
+fn parse_element(element: &str) -> Result<Bytes, String> {
     Ok(ByteName::parse(element.as_bytes())?.bytes())
 }
 
@@ -191,7 +191,7 @@ fn increment(by: i64) -> Operation {
     Operation::Increment(Increment::Once(by))
 }
 
-fn number(text: &str) -> CliResult<i64, String> {
+fn number(text: &str) -> Result<i64, String> {
     text.parse().map_err(|_| format!("`{text}` is not a 64-bit integer"))
 }
 
@@ -200,7 +200,7 @@ fn split(rest: &str) -> Option<(&'static str, &str)> {
 }
 
 /// Parses the path at the start of `text` and returns it with the remaining text.
-fn path(text: &str) -> CliResult<(FieldPath, &str), String> {
+fn path(text: &str) -> Result<(FieldPath, &str), String> {
     let (mut fields, mut rest) = (Vec::new(), text);
     loop {
         let (name, tail) = rest.split_once(':').ok_or_else(|| {

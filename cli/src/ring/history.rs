@@ -83,9 +83,9 @@ pub async fn run(
         (None, false) => String::new(),
         (None, true) => format!("the ring is at epoch {now}"),
         (Some(epoch), _) => format!(
-            "\nThe ring is at epoch {now}. Entries up to epoch {epoch} are no longer \
-                 available: nodes return at most the last 64 changes, and none that precede a \
-                 change that moves many partitions."
+            "\nThe ring is at epoch {now}. Entries up to epoch {epoch} are no longer available: \
+             nodes return at most the last 64 changes, and none that precede a change that moves \
+             many partitions."
         ),
     };
     if format == OutputFormat::Table && entries.is_empty() {

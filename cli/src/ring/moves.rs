@@ -140,8 +140,8 @@ async fn cancel_now(client: &Arc<Client>, yes: bool, format: OutputFormat) -> Cl
     }
     if !yes {
         eprintln!(
-            "{moving} moving and {waiting} pending partitions will stay with their current \
-                 owners, and leaving nodes will remain members."
+            "{moving} moving and {waiting} pending partitions will stay with their current owners, \
+             and leaving nodes will remain members."
         );
         confirm("Cancel these moves?")?;
     }
@@ -155,8 +155,8 @@ async fn cancel_now(client: &Arc<Client>, yes: bool, format: OutputFormat) -> Cl
         waiting,
     };
     let summary = format!(
-        "\x1b[1mcancelled\x1b[0m at epoch {epoch}. Completed moves were not reverted. To \
-             rebalance later, run:\n  atoll cluster rebalance"
+        "\x1b[1mcancelled\x1b[0m at epoch {epoch}. Completed moves were not reverted. To rebalance \
+         later, run:\n  atoll cluster rebalance"
     );
     output::print_result(format, &document, epoch, summary);
     Ok(())

@@ -105,8 +105,8 @@ fn losing_the_lock_kills_the_process_group() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("pid");
     let stubborn = format!(
-        "(trap '' TERM; sh -c 'echo $PPID' > {0}.new; mv {0}.new {0}; for i in $(seq 3000); \
-             do sleep 0.1; done) & wait",
+        "(trap '' TERM; sh -c 'echo $PPID' > {0}.new; mv {0}.new {0}; for i in $(seq 3000); do \
+         sleep 0.1; done) & wait",
         file.display()
     );
     let lock = ["lock", "a", "--bucket", "locks", "--ttl", "2s", "--", "sh", "-c", &stubborn];

@@ -233,8 +233,9 @@ fn queue_recipe_processes_each_job_once_despite_killed_worker() {
     let work = "#!/bin/sh\natoll put \"done/$1\" \"$2 by $ATOLL_LOCK_TOKEN\" --bucket logs \
                 --if-absent || [ $? = 8 ]\n";
     std::fs::write(dir.path().join("work"), work).expect("writable");
-    let script =
-        recipe("### Work queue").replace("./work", "sh ./work").replace("--wait", "--wait --ttl 2s");
+    let script = recipe("### Work queue")
+        .replace("./work", "sh ./work")
+        .replace("--wait", "--wait --ttl 2s");
     let start = |share: u32| spawn_recipe(&testnet, dir.path(), &script, &[&share.to_string()]);
     let mut workers: Vec<Child> = (0..4).chain([1]).map(start).collect();
     let all = BTreeMap::from_iter((1..=24).map(|n| (n, format!("job {n}"))));

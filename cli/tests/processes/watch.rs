@@ -159,8 +159,8 @@ impl TestTerminal {
     fn open(testnet: &ProcessTestnet) -> TestTerminal {
         let atoll = env!("CARGO_BIN_EXE_atoll");
         let inside = format!(
-            "stty rows 24 columns 80; echo before=$(stty -g); \
-             sh -c 'echo pid=$$; exec {atoll} testnet watch'; echo code=$?; echo after=$(stty -g)"
+            "stty rows 24 columns 80; echo before=$(stty -g); sh -c 'echo pid=$$; exec {atoll} \
+             testnet watch'; echo code=$?; echo after=$(stty -g)"
         );
         let environment = testnet.command(&[]);
         let mut script = Command::new("script");

@@ -81,11 +81,10 @@ pub fn to_cli_error(error: BenchError) -> CliError {
         BenchError::History { ref error, .. } => match error.kind() {
             ErrorKind::AlreadyExists => CliError::new(Exit::Refused, message).hint(
                 "choose another file name; an existing history is evidence and is never \
-                         overwritten",
+                 overwritten",
             ),
             ErrorKind::StorageFull => CliError::new(Exit::Other, message).hint(
-                "use a disk with more free space; the history takes about 300 bytes per \
-                         operation",
+                "use a disk with more free space; the history takes about 300 bytes per operation",
             ),
             _ => CliError::new(Exit::Refused, message),
         },

@@ -298,8 +298,8 @@ fn print_report(args: &TuneArgs, report: &TuneReport) {
         match applied {
             true => println!("\nrequests to `{bucket}` now default to r={r} w={w}"),
             false => println!(
-                "\nmake it the default: atoll bucket alter {bucket} -r {r} -w {w}; check \
-                     it: atoll bench run -r {r} -w {w} --probe"
+                "\nmake it the default: atoll bucket alter {bucket} -r {r} -w {w}; check it: atoll \
+                 bench run -r {r} -w {w} --probe"
             ),
         }
     }
@@ -410,7 +410,7 @@ impl RelaxedTarget {
 }
 
 /// Parses a percentage, `99.9%` or `99.9`, into a fraction.
-fn share(text: &str) -> CliResult<f64, String> {
+fn share(text: &str) -> Result<f64, String> {
     let number = text.strip_suffix('%').unwrap_or(text).trim().parse::<f64>();
     match number {
         Ok(percent) if percent > 0.0 && percent <= 100.0 => Ok(percent / 100.0),

@@ -83,8 +83,8 @@ pub enum RequestError {
     /// overloaded. Nothing was sent. See
     /// [`Options::bypass_throttle`](crate::Options::bypass_throttle).
     #[error(
-        "request not sent: the client is throttling because the nodes are overloaded and \
-             reject most of its requests"
+        "request not sent: the client is throttling because the nodes are overloaded and reject \
+         most of its requests"
     )]
     Throttled,
     /// No possible coordinator is reachable. Nothing was sent.

@@ -36,8 +36,8 @@ impl fmt::Display for MissedOwners {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             MissedOwners::Some => {
-                "too few owners answered the read before the put; values that only the \
-                     others hold will stay as siblings"
+                "too few owners answered the read before the put; values that only the others hold \
+                 will stay as siblings"
             }
             MissedOwners::All => "no owner answered the read before the put; nothing is replaced",
         })

@@ -403,8 +403,8 @@ impl Client {
         let bytes_max = properties.value_bytes_max();
         if value_bytes > bytes_max {
             return Err(RequestError::Limit(format!(
-                "the value has {value_bytes} bytes; at most {bytes_max} are allowed in the \
-                     bucket `{name}`"
+                "the value has {value_bytes} bytes; at most {bytes_max} are allowed in the bucket \
+                 `{name}`"
             )));
         }
         Ok(())
@@ -437,9 +437,9 @@ impl Client {
     }
 }
 
-const NO_CONDITIONS: &str = "conditions require a strong bucket (`atoll bucket create NAME --kind strong`); in \
-         other buckets two owners could each find the condition met and accept conflicting \
-         writes";
+const NO_CONDITIONS: &str = "conditions require a strong bucket (`atoll bucket create NAME --kind \
+                             strong`); in other buckets two owners could each find the condition \
+                             met and accept conflicting writes";
 
 /// Returns true if a request was not applied because its bucket is unknown or dropped.
 fn is_bucket_error(failure: &Failure) -> bool {

@@ -175,8 +175,8 @@ mod tests {
     fn write_profile(dir: &Path, seeds: &str) -> (PathBuf, SeedUpdater) {
         let path = dir.join("profile.toml");
         let text = format!(
-            "# mine\ncluster = \"{CLUSTER}\"\nseeds = {seeds} # n1\nca = \
-                 \"ca.pem\"\ncertificate = \"user.pem\"\nkey = \"user.key\"\n"
+            "# mine\ncluster = \"{CLUSTER}\"\nseeds = {seeds} # n1\nca = \"ca.pem\"\ncertificate = \
+             \"user.pem\"\nkey = \"user.key\"\n"
         );
         fs::write(&path, text).unwrap();
         let seeds = SeedUpdater::for_profile(&Profile::load(&path).unwrap());

@@ -212,8 +212,8 @@ impl Client {
                 // No other node would accept it either.
                 Ok(Err(CallError::Unsendable(FrameError::TooLong { length, cap }))) => {
                     let reason = format!(
-                        "the request has {length} bytes, but at most {cap} are allowed; \
-                                 split it into smaller requests"
+                        "the request has {length} bytes, but at most {cap} are allowed; split it \
+                         into smaller requests"
                     );
                     return Err(RequestError::Limit(reason));
                 }

@@ -96,8 +96,7 @@ impl SessionState {
             true => Ok(Some(self.contexts.get(session_key).cloned().unwrap_or_default())),
             false if change.is_some_and(is_increment_only) => Ok(None),
             false => Err(RequestError::Session(format!(
-                "the session has reached its limit of {SESSION_KEYS_MAX} keys; start a new \
-                     session"
+                "the session has reached its limit of {SESSION_KEYS_MAX} keys; start a new session"
             ))),
         }
     }

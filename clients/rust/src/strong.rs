@@ -16,8 +16,9 @@ use crate::{
     request::{invalid_reply, write_reply},
 };
 
-pub(crate) const NO_TOKENS: &str = "fencing tokens require a strong bucket (`atoll bucket create NAME --kind strong`); \
-         keys in other buckets do not record the highest token";
+pub(crate) const NO_TOKENS: &str = "fencing tokens require a strong bucket (`atoll bucket create \
+                                    NAME --kind strong`); keys in other buckets do not record the \
+                                    highest token";
 
 /// The initial delay before a retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(5);

@@ -181,8 +181,7 @@ impl Transaction<'_> {
         if self.parts.len() > TRANSACTION_KEYS_MAX {
             let keys = self.parts.len();
             let reason = format!(
-                "the transaction has {keys} keys, but at most {TRANSACTION_KEYS_MAX} \
-                         are allowed"
+                "the transaction has {keys} keys, but at most {TRANSACTION_KEYS_MAX} are allowed"
             );
             return Err(RequestError::Limit(reason));
         }
@@ -281,8 +280,9 @@ fn is_node_specific_error(error: &RequestError) -> bool {
     matches!(error, RequestError::Failed(failure) if is_node_specific(failure.code))
 }
 
-const NO_TRANSACTION: &str = "transactions require a strong bucket (`atoll bucket create NAME --kind strong`); in \
-         other buckets each key is written independently";
+const NO_TRANSACTION: &str = "transactions require a strong bucket (`atoll bucket create NAME \
+                              --kind strong`); in other buckets each key is written independently";
 
-const NO_SNAPSHOT: &str = "snapshots require a strong bucket (`atoll bucket create NAME --kind strong`); in other \
-         buckets the owners may hold different values at the same time";
+const NO_SNAPSHOT: &str = "snapshots require a strong bucket (`atoll bucket create NAME --kind \
+                           strong`); in other buckets the owners may hold different values at the \
+                           same time";

@@ -59,8 +59,8 @@ fn main() {
         let store = us(&[Component::StorePut, Component::StoreGet]);
         let rest = us(&[Component::Routing, Component::Tally, Component::Merge, Component::Tree]);
         println!(
-            "{description} costs {:.0} µs: transport {transport:.0}, storage {store:.0}, \
-                 other {rest:.0}",
+            "{description} costs {:.0} µs: transport {transport:.0}, storage {store:.0}, other \
+             {rest:.0}",
             transport + store + rest
         );
     }

@@ -29,4 +29,6 @@ mod serve;
 mod transaction;
 
 pub use gateway::HttpGateway;
+pub use metrics::metric_descriptions;
+pub use problem::{GATEWAY_PROBLEMS, status_for_code};
 pub use serve::serve;

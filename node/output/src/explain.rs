@@ -162,23 +162,23 @@ fn describe_durability(loss: LossTolerance) -> String {
     };
     let running = lost(loss.running);
     if (loss.running, loss.after_power_loss) == (0, Some(0)) {
-        return "an acknowledged write may be on only one disk: it survives a power failure, \
-                 but not the loss of that disk"
+        return "an acknowledged write may be on only one disk: it survives a power failure, but \
+                not the loss of that disk"
             .into();
     }
     match loss.after_power_loss {
         Some(same) if same == loss.running => format!(
-            "acknowledged writes survive the permanent loss of {running}, even if all other \
-                 nodes lose power"
+            "acknowledged writes survive the permanent loss of {running}, even if all other nodes \
+             lose power"
         ),
         Some(fewer) => format!(
-            "acknowledged writes survive the permanent loss of {running}, or of {} if all \
-                 other nodes lose power",
+            "acknowledged writes survive the permanent loss of {running}, or of {} if all other \
+             nodes lose power",
             lost(fewer)
         ),
         None => format!(
-            "acknowledged writes survive the permanent loss of {running} while the others \
-                 stay up; a cluster-wide power failure loses recent writes (dw 0)"
+            "acknowledged writes survive the permanent loss of {running} while the others stay up; \
+             a cluster-wide power failure loses recent writes (dw 0)"
         ),
     }
 }

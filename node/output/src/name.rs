@@ -38,8 +38,8 @@ impl ByteName {
         let invalid_escape = || {
             let literal = ByteName(Bytes::copy_from_slice(input)).escaped();
             format!(
-                "a name that starts with %% must contain valid %XX escapes; to use this \
-                     name literally, write `{literal}`"
+                "a name that starts with %% must contain valid %XX escapes; to use this name \
+                 literally, write `{literal}`"
             )
         };
         if !escaped.is_empty() && !escaped.contains(&b'%') {

@@ -74,9 +74,9 @@ pub fn cancelled_change_warning(view: &View) -> Option<String> {
     let (partitions, verb) = if left == 1 { ("partition", "does") } else { ("partitions", "do") };
     (left > 0).then(|| {
         format!(
-            "a topology change was cancelled: {left} {partitions} {verb} not have \
-                 {replicas} permanent owners; run `atoll cluster rebalance` to finish the \
-                 change, or request the previous topology"
+            "a topology change was cancelled: {left} {partitions} {verb} not have {replicas} \
+             permanent owners; run `atoll cluster rebalance` to finish the change, or request the \
+             previous topology"
         )
     })
 }

@@ -83,8 +83,8 @@ pub enum ClusterError {
     },
     /// The user name is invalid.
     #[error(
-        "invalid user name {name:?}: use 1 to 64 letters, digits, - and _, and avoid names \
-             that look like a node or a serial number"
+        "invalid user name {name:?}: use 1 to 64 letters, digits, - and _, and avoid names that \
+         look like a node or a serial number"
     )]
     UserName {
         /// The requested name.
@@ -155,8 +155,8 @@ impl ClusterError {
                 Some(format!("use --replicas {nodes}, or specify --node {replicas} times"))
             }
             ClusterError::UserExists { name, .. } => Some(format!(
-                "choose another --name or --out, or renew the certificate: atoll cluster \
-                     renew DIR {name}"
+                "choose another --name or --out, or renew the certificate: atoll cluster renew DIR \
+                 {name}"
             )),
             ClusterError::NodeIdUsed { .. } => Some("omit --node to use the next free ID".into()),
             ClusterError::FileExists { .. } => Some("choose another --out".into()),

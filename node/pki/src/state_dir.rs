@@ -29,8 +29,8 @@ pub struct StateDir {
 pub enum StateDirError {
     /// Neither `ATOLL_HOME` nor `HOME` is set.
     #[error(
-        "cannot determine the state directory for testnets: neither ATOLL_HOME nor HOME is \
-             set; run: export ATOLL_HOME=DIR"
+        "cannot determine the state directory for testnets: neither ATOLL_HOME nor HOME is set; \
+         run: export ATOLL_HOME=DIR"
     )]
     NotConfigured,
     /// No testnet exists.
@@ -66,8 +66,8 @@ pub enum StateDirError {
     },
     /// The name is invalid.
     #[error(
-        "invalid testnet name {name:?}: use up to {NAME_BYTES_MAX} letters, digits, `-` and \
-             `_`, starting with a letter or digit"
+        "invalid testnet name {name:?}: use up to {NAME_BYTES_MAX} letters, digits, `-` and `_`, \
+         starting with a letter or digit"
     )]
     BadName {
         /// The given name.

@@ -72,8 +72,8 @@ pub struct RestoreResult {
 pub enum RestoreError {
     /// The backup belongs to another cluster.
     #[error(
-        "the backup is from cluster {backup}, but {node} belongs to cluster {configured} \
-             according to {}", view.display()
+        "the backup is from cluster {backup}, but {node} belongs to cluster {configured} according \
+         to {}", view.display()
     )]
     OtherCluster {
         /// The cluster of the backup.

@@ -122,8 +122,8 @@ pub enum BackupSetError {
         reason: String,
     },
     /// Written by another version.
-    #[error("{} has backup format {format}, but this version of Atoll supports only format {FORMAT}; \
-         restore it with the version that wrote it", path.display())]
+    #[error("{} has backup format {format}, but this version of Atoll supports only format \
+             {FORMAT}; restore it with the version that wrote it", path.display())]
     Format {
         /// The file.
         path: PathBuf,

@@ -98,8 +98,8 @@ pub(crate) fn authorize(
         }
         (SenderStatus::Invited | SenderStatus::Unknown, _) => {
             let detail = format!(
-                "{peer} is not a member of the ring and has no valid invitation; an \
-                     operator can create one: atoll cluster invite"
+                "{peer} is not a member of the ring and has no valid invitation; an operator can \
+                 create one: atoll cluster invite"
             );
             refused(ErrorCode::NotPermitted, detail)
         }

@@ -125,7 +125,7 @@ impl HybridClock {
         let direction = if ahead > 0 { "ahead of" } else { "behind" };
         format!(
             "its clock is {} ms {direction} the other nodes' clocks, and the limit is {} ms \
-                 (clock_bound_ms)",
+             (clock_bound_ms)",
             ahead.unsigned_abs(),
             self.bound.as_millis()
         )
@@ -138,8 +138,8 @@ impl HybridClock {
             return Ok(());
         }
         let detail = format!(
-            "{me} rejects timestamp-based writes: {skew_problem}; correct its clock or use \
-                 another node"
+            "{me} rejects timestamp-based writes: {skew_problem}; correct its clock or use another \
+             node"
         );
         Err(Failure::refused(ErrorCode::ClockSkew, detail))
     }

@@ -220,16 +220,15 @@ async fn scan_quorum(
                 };
                 if set.iter().all(is_damaged) {
                     let detail = format!(
-                        "cannot list partition {0}: a key range is corrupt on every \
-                             replica. If this persists, accept the loss with `atoll repair run \
-                             {0} --accept-loss`",
+                        "cannot list partition {0}: a key range is corrupt on every replica. If \
+                         this persists, accept the loss with `atoll repair run {0} --accept-loss`",
                         route.partition
                     );
                     return Err(Failure::refused(ErrorCode::Corrupt, detail));
                 }
                 let detail = format!(
-                    "only {} of {} required owners of partition {} responded; try again or \
-                         lower -r (`atoll status` shows which nodes are down)",
+                    "only {} of {} required owners of partition {} responded; try again or lower \
+                     -r (`atoll status` shows which nodes are down)",
                     set.iter().filter(has).count(),
                     quorum.r(),
                     route.partition

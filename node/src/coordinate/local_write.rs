@@ -218,9 +218,9 @@ impl PlannedWrite<'_> {
             return Ok(());
         }
         let detail = format!(
-            "the counter has more than {SESSIONS_FREE} sessions and numbered increments, \
-                 beyond which each user may start at most {SESSIONS_PER_USER}; increment without \
-                 a sequence number"
+            "the counter has more than {SESSIONS_FREE} sessions and numbered increments, beyond \
+             which each user may start at most {SESSIONS_PER_USER}; increment without a sequence \
+             number"
         );
         Err(Failure::refused(ErrorCode::TooManySessions, detail))
     }
@@ -270,9 +270,8 @@ impl PlannedWrite<'_> {
             false => Failure::refused(
                 ErrorCode::ContextMalformed,
                 format!(
-                    "the context contains a change that {} has not made, because it was \
-                         issued before data was restored. Read the key again and write with the \
-                         new context",
+                    "the context contains a change that {} has not made, because it was issued \
+                     before data was restored. Read the key again and write with the new context",
                     coordinator.cluster.id
                 ),
             ),
@@ -305,8 +304,8 @@ impl PlannedWrite<'_> {
     fn check_limits(&self, before: &RecordSize, after: &CrdtState) -> Result<(), Failure> {
         if after.siblings() > SIBLINGS_MAX.max(before.siblings) {
             let detail = format!(
-                "the key has {} siblings (limit {SIBLINGS_MAX}) and the context does not \
-                     replace enough of them; read the key and put with the returned context",
+                "the key has {} siblings (limit {SIBLINGS_MAX}) and the context does not replace \
+                 enough of them; read the key and put with the returned context",
                 before.siblings
             );
             return Err(Failure::refused(ErrorCode::TooManySiblings, detail));
@@ -315,8 +314,8 @@ impl PlannedWrite<'_> {
         let elements_max = definition.properties.elements_max();
         if after.elements() > elements_max.max(before.elements) {
             let detail = format!(
-                "the value would have {} elements, but bucket `{}` allows at most \
-                     {elements_max}; remove some or spread them over several keys",
+                "the value would have {} elements, but bucket `{}` allows at most {elements_max}; \
+                 remove some or spread them over several keys",
                 after.elements(),
                 definition.name
             );
@@ -380,9 +379,9 @@ fn check_size(
         return Ok(());
     }
     let detail = format!(
-        "the key would hold {bytes} bytes in total (limit {STATE_BYTES_MAX}); remove some \
-             data, replace siblings (read the key and put with the returned context), or spread \
-             the data over several keys"
+        "the key would hold {bytes} bytes in total (limit {STATE_BYTES_MAX}); remove some data, \
+         replace siblings (read the key and put with the returned context), or spread the data \
+         over several keys"
     );
     Err(Failure::refused(ErrorCode::ValueTooLarge, detail))
 }

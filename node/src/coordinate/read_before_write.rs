@@ -143,8 +143,8 @@ fn needs_only_context(operation: &Operation, kind: Kind) -> bool {
 /// Wraps the failure of the strict read that precedes a removal.
 fn prior_read_failure(failure: Failure) -> Failure {
     let detail = format!(
-        "nothing was changed: the read before the write failed: {}. Pass a context to skip \
-             this read (`atoll get KEY -o json` shows it)",
+        "nothing was changed: the read before the write failed: {}. Pass a context to skip this \
+         read (`atoll get KEY -o json` shows it)",
         failure.detail
     );
     Failure { detail, ..failure }

@@ -657,8 +657,8 @@ impl Replication {
             needed: self.quorum.w(),
             retry_after_ms: 0,
             detail: format!(
-                "received only {got} of {} required acknowledgements {when}, {durable} of \
-                     {} fsynced{}{}{}",
+                "received only {got} of {} required acknowledgements {when}, {durable} of {} \
+                 fsynced{}{}{}",
                 self.quorum.w(),
                 self.quorum.dw(),
                 match (self.quorum.sloppy(), self.quorum.pw()) {
@@ -683,9 +683,9 @@ impl Replication {
         match named.is_empty() {
             true => String::new(),
             false => format!(
-                "; {} stored the write but did not count: too few other nodes have \
-                     responded since startup to confirm ownership of the key. Start the other \
-                     nodes, or remove those that will not return (`atoll cluster leave --dead`)",
+                "; {} stored the write but did not count: too few other nodes have responded since \
+                 startup to confirm ownership of the key. Start the other nodes, or remove those \
+                 that will not return (`atoll cluster leave --dead`)",
                 named.join(" and ")
             ),
         }

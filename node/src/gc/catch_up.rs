@@ -14,7 +14,7 @@ use atoll_wire::{GcStep, ShardWatermarks, limits::ROUND_PARTITIONS_MAX};
 use super::{GarbageCollector, GcStepError, call_member, raise_watermarks, step_request};
 use crate::{
     mutation::{self, Mutation},
-    repair::backoff,
+    repair::exchange,
     replica::watermarks::owns,
 };
 
@@ -82,7 +82,7 @@ async fn catch_up(
         return Ok(done);
     }
     let _awaited = collector.replica.watermarks.await_watermarks(higher.clone());
-    let mut compared = backoff::compare_fully(&collector.repair, peer, &to_compare).await;
+    let mut compared = exchange::compare_fully(&collector.repair, peer, &to_compare).await;
     let (after, _) = call_member(collector, peer, request).await?;
     // A record that either side lost or handed off during the comparison would appear deleted.
     if (after.continuity, collector.replica.watermarks.continuity(&collector.replica))

@@ -165,9 +165,9 @@ pub(crate) async fn announce_start(
         && !replica.lifecycle.boot_info.is_restored
     {
         return Err(StoreError(format!(
-            "{reason}, and the cluster has no other node to recover the data from. Restore \
-                 the original data directory or a backup. To accept the loss, empty the \
-                 directory and start the node once with --first-start"
+            "{reason}, and the cluster has no other node to recover the data from. Restore the \
+             original data directory or a backup. To accept the loss, empty the directory and \
+             start the node once with --first-start"
         )));
     }
     // Any two such sets of peers intersect, so one of them knows of a start that used the
@@ -200,7 +200,7 @@ pub(crate) async fn announce_start(
                 tracing::info!(
                     incarnation,
                     "starting a new incarnation: too few nodes are reachable to confirm the \
-                         previous one"
+                     previous one"
                 )
             }
         }
@@ -288,9 +288,9 @@ fn discard_voter_id() -> RowWrite {
 /// Returns the fatal error for a node whose ID is used by another process.
 fn duplicate_process_error(node: NodeId, peer: NodeId) -> StoreError {
     StoreError(format!(
-        "another process is running as {node}: {peer} just reached it. One of the two uses \
-             a copy of the other's data directory. Stop the duplicate and restart the other. An \
-             additional node needs its own ID: use `atoll cluster invite`"
+        "another process is running as {node}: {peer} just reached it. One of the two uses a copy \
+         of the other's data directory. Stop the duplicate and restart the other. An additional \
+         node needs its own ID: use `atoll cluster invite`"
     ))
 }
 

@@ -90,8 +90,8 @@ fn may_send(replica: &LocalReplica, peer: NodeId, request: &CopyRequest) -> Resu
     let session = view.last_changed(partition);
     if !view.moves().contains_key(&partition) || session.0 != request.session {
         let detail = format!(
-            "partition {partition} last changed in epoch {session} on this node, which does \
-                 not match the move of epoch {}",
+            "partition {partition} last changed in epoch {session} on this node, which does not \
+             match the move of epoch {}",
             request.session
         );
         return Err(Failure::refused(ErrorCode::StaleView, detail));
@@ -104,9 +104,9 @@ fn may_send(replica: &LocalReplica, peer: NodeId, request: &CopyRequest) -> Resu
     }
     if is_barred_from_strong_copy(replica, peer, partition, &strong) {
         let detail = format!(
-            "{} is recovering from data loss and has not synchronized the strong keys of \
-                 partition {partition} with enough other owners; if they have lost data too, \
-                 accept the loss with `atoll repair run {partition} --accept-loss`",
+            "{} is recovering from data loss and has not synchronized the strong keys of partition \
+             {partition} with enough other owners; if they have lost data too, accept the loss \
+             with `atoll repair run {partition} --accept-loss`",
             replica.cluster.id
         );
         let failure = Failure::refused(ErrorCode::Corrupt, detail);

@@ -16,7 +16,7 @@ use atoll_wire::{
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 
-use super::backoff::{ExchangeError, MerkleExchange, TreeDiff};
+use super::exchange::{ExchangeError, MerkleExchange, TreeDiff};
 use crate::{
     replica::{
         self,
@@ -122,7 +122,7 @@ impl MerkleExchange<'_> {
                             || self.unverified.contains(&tree.partition)
                             || self.recovering.contains(&tree.partition) => {}
                     KeyRepairOutcome::RepairedLocally | KeyRepairOutcome::Deferred => {
-                        drop(incomplete.insert(*tree))
+                        incomplete.insert(*tree);
                     }
                 }
             }

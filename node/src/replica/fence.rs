@@ -55,8 +55,8 @@ fn check(cluster: &Cluster, partition: Partition, planned: Epoch) -> Result<(), 
         return Ok(());
     }
     Err(stale(format!(
-        "the request was planned at epoch {planned}, but partition {partition} changed at \
-             epoch {changed}"
+        "the request was planned at epoch {planned}, but partition {partition} changed at epoch \
+         {changed}"
     )))
 }
 
@@ -109,8 +109,8 @@ pub(crate) fn require_ownership(
             let (me, epoch) = (replica.cluster.id, replica.cluster.view().epoch());
             let copies = replica.buckets.copies(bucket);
             Err(stale(format!(
-                "{me} is not among the first {copies} owners of partition {partition} at \
-                     epoch {epoch}"
+                "{me} is not among the first {copies} owners of partition {partition} at epoch \
+                 {epoch}"
             )))
         }
     }

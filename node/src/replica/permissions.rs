@@ -206,9 +206,9 @@ pub(crate) fn check_bucket_change(
                 None => Err(missing_grant(permissions, caller, Right::Manage, name)),
                 Some(bucket_count) if bucket_count >= BUCKETS_PER_GRANT_MAX => {
                     let detail = format!(
-                        "{} cannot create bucket `{name}`: the grant already covers \
-                             {bucket_count} buckets (limit {BUCKETS_PER_GRANT_MAX}); use an \
-                             existing bucket, or ask an operator to create it",
+                        "{} cannot create bucket `{name}`: the grant already covers {bucket_count} \
+                         buckets (limit {BUCKETS_PER_GRANT_MAX}); use an existing bucket, or ask \
+                         an operator to create it",
                         holder.name
                     );
                     Err(Failure::refused(ErrorCode::TooManyBuckets, detail))
@@ -238,15 +238,15 @@ fn check_revocation(
     };
     if is_own {
         return Err(format!(
-            "cannot revoke the certificate used for this request ({}): you would lose \
-                 access; use another operator's certificate",
+            "cannot revoke the certificate used for this request ({}): you would lose access; use \
+             another operator's certificate",
             holder.name
         ));
     }
     if certificates.to_string() == me.to_string() {
         return Err(format!(
-            "{me} cannot revoke its own certificates; send the request to another node, or \
-                 remove it: atoll cluster leave {me}"
+            "{me} cannot revoke its own certificates; send the request to another node, or remove \
+             it: atoll cluster leave {me}"
         ));
     }
     if revocation.only_if_known && !permissions.knows(certificates) {
@@ -269,8 +269,8 @@ fn missing_grant(
         false => format!("'{}'", bucket.replace('\'', r"'\''")),
     };
     let detail = format!(
-        "{name} may not {right} the bucket `{bucket}`; an operator can allow it: atoll \
-             cluster grant {name} {right} {quoted}"
+        "{name} may not {right} the bucket `{bucket}`; an operator can allow it: atoll cluster \
+         grant {name} {right} {quoted}"
     );
     let refusal = Failure::refused(ErrorCode::NotPermitted, detail);
     permissions.audit_denial(caller, right.as_str(), &refusal);

@@ -295,8 +295,8 @@ impl StartupRecovery {
             }
             missing => format!(
                 "{me} has restarted and is waiting for {missing} to verify its data; start \
-                     {missing}, or run `atoll repair run --accept-loss` and, if the loss is \
-                     permanent, `atoll cluster leave --dead`"
+                 {missing}, or run `atoll repair run --accept-loss` and, if the loss is permanent, \
+                 `atoll cluster leave --dead`"
             ),
         }
     }

@@ -200,8 +200,8 @@ pub(crate) fn check_value(value: &Bytes, route: &KeyRoute) -> Result<(), Failure
     if value.len() > bytes_max {
         let (name, bytes) = (&route.definition().name, value.len());
         let detail = format!(
-            "a value in bucket `{name}` may have at most {bytes_max} bytes, but this one \
-                 has {bytes}"
+            "a value in bucket `{name}` may have at most {bytes_max} bytes, but this one has \
+             {bytes}"
         );
         return Err(Failure::refused(ErrorCode::ValueTooLarge, detail));
     }

@@ -26,8 +26,8 @@ pub(super) async fn apply_and_follow(node: &Node, config: &NodeConfig) -> Result
             let (path, access) = (path.clone(), changes.borrow_and_update().clone());
             let update = move || removal_record::update(&path, &access);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(update).await {
-                tracing::warn!(%error, "cannot update the removal record; revocations are stored only in the \
-                         data directory");
+                tracing::warn!(%error, "cannot update the removal record; revocations are stored \
+                                        only in the data directory");
             }
             if changes.changed().await.is_err() {
                 return;

@@ -128,8 +128,8 @@ pub enum DirectoryError {
     },
     /// Another process holds the lock.
     #[error(
-        "the data directory {path} is in use by another process; stop it first, or give \
-             this node its own directory"
+        "the data directory {path} is in use by another process; stop it first, or give this node \
+         its own directory"
     )]
     InUse {
         /// The path.
@@ -143,8 +143,8 @@ pub enum DirectoryError {
     },
     /// A restore into this directory did not finish.
     #[error(
-        "the restore of {path} was interrupted and it contains no data yet; repeat it \
-             (`atoll cluster restore`), or remove {path} to start the node empty"
+        "the restore of {path} was interrupted and it contains no data yet; repeat it (`atoll \
+         cluster restore`), or remove {path} to start the node empty"
     )]
     HalfRestored {
         /// The path.
@@ -153,8 +153,8 @@ pub enum DirectoryError {
     /// The directory has an unsupported format.
     #[error(
         "{path} has data format {found}, but this version of Atoll supports only format {FORMAT}; \
-         no data was changed. Use the version that wrote the directory, or move the directory \
-         away and start with an empty one"
+         no data was changed. Use the version that wrote the directory, or move the directory away \
+         and start with an empty one"
     )]
     Format {
         /// The path.
@@ -164,8 +164,8 @@ pub enum DirectoryError {
     },
     /// The directory belongs to another node.
     #[error(
-        "{path} belongs to node {node} of cluster {cluster}; correct `data` or `node` in \
-             the configuration"
+        "{path} belongs to node {node} of cluster {cluster}; correct `data` or `node` in the \
+         configuration"
     )]
     OtherNode {
         /// The path.

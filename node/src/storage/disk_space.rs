@@ -178,7 +178,7 @@ fn read_only_reason(was_read_only: bool, capacity: DiskCapacity) -> Option<Strin
         let (free, wanted) = (format_size(capacity.free_bytes), format_size(wanted));
         format!(
             "free space {free} is below {wanted}; free up disk space and writes resume \
-                 automatically"
+             automatically"
         )
     })
 }
@@ -229,11 +229,11 @@ mod tests {
         };
         assert_eq!(observe(2 * GIB), None);
         let reason = "free space 1.5 GiB is below 2.0 GiB; free up disk space and writes resume \
-                 automatically";
+                      automatically";
         assert_eq!(observe(3 * GIB / 2).as_deref(), Some(reason));
         assert_eq!(observe(3 * GIB / 2).as_deref(), Some(reason));
         let reason = "free space 2.2 GiB is below 2.5 GiB; free up disk space and writes resume \
-                 automatically";
+                      automatically";
         assert_eq!(observe(9 * GIB / 4).as_deref(), Some(reason));
         assert!(observe(5 * GIB / 2 - 1).is_some());
         assert_eq!(observe(5 * GIB / 2), None);

@@ -67,7 +67,7 @@ pub(super) fn describe_lost_commits(found: u64, marked: u64) -> Option<String> {
     (found < marked).then(|| {
         format!(
             "the store has lost its newest commits: its last commit is {found}, but commit \
-                 {marked} was fsynced"
+             {marked} was fsynced"
         )
     })
 }

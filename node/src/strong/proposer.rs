@@ -222,7 +222,7 @@ impl<'a> ProposerRound<'a> {
     /// Fails the requests whose deadline is at or before `at`.
     fn fail_expired(&mut self, at: Instant) {
         let detail = "timed out: competing proposers kept preempting this one, or the ring changed \
-                 during the request";
+                      during the request";
         let failure = self.with_effect(Failure::refused(ErrorCode::DeadlinePassed, detail));
         for pending in self.batch.extract_if(.., |pending| pending.ctx.deadline <= at) {
             let _ = pending.reply_tx.send(Err(failure.clone()));
@@ -681,7 +681,7 @@ fn no_majority(reports: &ReplicaReports) -> Failure {
     let owners = reports.lines.len();
     let detail = format!(
         "a write to a strong key needs a majority of its {owners} owners, but too many are \
-             unavailable ({}); restart or replace them (see `atoll status`)",
+         unavailable ({}); restart or replace them (see `atoll status`)",
         reports.describe_failures()
     );
     Failure::refused(ErrorCode::WriteQuorumNotMet, detail)

@@ -109,7 +109,7 @@ async fn read_newest(
         tokio::time::sleep(backoff).await;
     }
     let detail = "read timed out: the key kept changing, or an unfinished write to it could not be \
-             completed";
+                  completed";
     Err(Failure::refused(ErrorCode::DeadlinePassed, detail))
 }
 
@@ -388,16 +388,16 @@ impl<'a> MajorityRead<'a> {
             self.reports.lines.iter().filter(|line| line.outcome == ReplicaOutcome::Corrupt);
         if 2 * damaged.count() > owners {
             let detail = format!(
-                "the key is corrupt on a majority of its {owners} replicas. It will be \
-                     repaired if one replica is intact; otherwise run `atoll repair run {} \
-                     --accept-loss` to accept the data that remains",
+                "the key is corrupt on a majority of its {owners} replicas. It will be repaired if \
+                 one replica is intact; otherwise run `atoll repair run {} --accept-loss` to \
+                 accept the data that remains",
                 self.route.partition.0
             );
             return Failure::refused(ErrorCode::Corrupt, detail);
         }
         let detail = format!(
-            "a read of a strong key needs a majority of its {owners} owners, but too few \
-                 responded ({})",
+            "a read of a strong key needs a majority of its {owners} owners, but too few responded \
+             ({})",
             self.reports.describe_failures()
         );
         let detail = match self.strong.replica.lifecycle.recovery.waits_for().is_empty() {

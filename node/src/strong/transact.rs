@@ -205,7 +205,7 @@ fn validate(
     let refuse = |code, detail: String| Err(Failure::refused(code, detail));
     if !is_strong(replica, ctx.bucket) {
         let detail = "transactions require a strong bucket; in other buckets each key is written \
-                 independently";
+                      independently";
         return refuse(ErrorCode::WrongKind, detail.into());
     }
     if parts.is_empty() {
@@ -217,8 +217,8 @@ fn validate(
     let key_bytes: usize = parts.iter().map(|part| part.key.len()).sum();
     if key_bytes > TRANSACTION_NAMES_BYTES_MAX {
         let detail = format!(
-            "the keys of a transaction may total at most {TRANSACTION_NAMES_BYTES_MAX} \
-                 bytes, but these total {key_bytes}"
+            "the keys of a transaction may total at most {TRANSACTION_NAMES_BYTES_MAX} bytes, but \
+             these total {key_bytes}"
         );
         return refuse(ErrorCode::KeyLength, detail);
     }
@@ -226,8 +226,8 @@ fn validate(
     for part in parts {
         if !keys.insert(&part.key) {
             let detail = format!(
-                "{} appears twice in the transaction; combine its condition and change into \
-                     one entry",
+                "{} appears twice in the transaction; combine its condition and change into one \
+                 entry",
                 describe_key(&part.key)
             );
             return refuse(ErrorCode::BadOperation, detail);

@@ -77,7 +77,7 @@ async fn try_wait_for_newer(
 ) -> Result<ReadResponse, Failure> {
     if !is_strong(&strong.replica, ctx.bucket) {
         let detail = "only keys in strong buckets can be watched, because writes to other buckets \
-                 have no total order";
+                      have no total order";
         return Err(Failure::refused(ErrorCode::WrongKind, detail));
     }
     super::check_levels(&get.quorum)?;
@@ -133,9 +133,9 @@ async fn verify_revision(
         return Ok(());
     }
     let detail = format!(
-        "cannot watch from revision {client_revision}: the key is at revision {current}. The revision was lost \
-         (restore, accepted loss, re-created bucket) or belongs to another key. Discard the value \
-         that you hold and watch again without a revision"
+        "cannot watch from revision {client_revision}: the key is at revision {current}. The \
+         revision was lost (restore, accepted loss, re-created bucket) or belongs to another key. \
+         Discard the value that you hold and watch again without a revision"
     );
     Err(Failure::refused(ErrorCode::PositionLost, detail))
 }

@@ -170,8 +170,8 @@ fn build_proposal(
     let condition = write.condition;
     check_levels(&write.quorum)?;
     if write.ttl_ms.is_some_and(|ttl| ttl != WriteRequest::NO_EXPIRY) {
-        let detail = "values in a strong bucket cannot have a TTL, because expiry depends on clocks; \
-                 use a delete that is conditional on the revision instead";
+        let detail = "values in a strong bucket cannot have a TTL, because expiry depends on \
+                      clocks; use a delete that is conditional on the revision instead";
         return Err(Failure::refused(ErrorCode::BadOperation, detail));
     }
     let change = decode_change(route, &write.operation)?;
@@ -325,8 +325,9 @@ async fn is_responsive(cluster: &Cluster, node: NodeId, within: Duration) -> boo
 }
 
 /// The error detail for a valid transaction that was aborted.
-pub(super) const ABORTED: &str = "the transaction was aborted because it conflicted with another request or took too \
-         long; nothing was changed, and it can be retried";
+pub(super) const ABORTED: &str = "the transaction was aborted because it conflicted with another \
+                                  request or took too long; nothing was changed, and it can be \
+                                  retried";
 
 /// Converts the result of a round to the reply for the client.
 fn build_reply(
@@ -352,8 +353,8 @@ fn build_reply(
     match outcome {
         None | Some(Err(ProposalError::Forgotten)) => {
             let detail = "the key has changed too often since the request was first sent, so its \
-                     owners cannot determine whether it was applied; read the key and retry with \
-                     the context of that read";
+                          owners cannot determine whether it was applied; read the key and retry \
+                          with the context of that read";
             let effect =
                 if tried || was_sent { WriteEffect::Unknown } else { WriteEffect::NotApplied };
             let failure =
@@ -374,18 +375,17 @@ fn build_reply(
             if LockNumber::differs(proposal.token, token) =>
         {
             let detail = format!(
-                "fencing token {} belongs to a different lock than {token}, which the key \
-                     has already seen; nothing was changed. A key stays bound to its first lock: \
-                     acquire that lock (its tokens end in the same three digits), or use another \
-                     key",
+                "fencing token {} belongs to a different lock than {token}, which the key has \
+                 already seen; nothing was changed. A key stays bound to its first lock: acquire \
+                 that lock (its tokens end in the same three digits), or use another key",
                 proposal.token
             );
             Err(refuse(ErrorCode::TokenTooOld, detail, agreement.revision, receipt))
         }
         Some(Ok(ProposalOutcome::Outdated { token })) => {
             let detail = format!(
-                "fencing token {} is older than {token}, which the key has already seen, so \
-                     the lock has a new holder; nothing was changed",
+                "fencing token {} is older than {token}, which the key has already seen, so the \
+                 lock has a new holder; nothing was changed",
                 proposal.token
             );
             Err(refuse(ErrorCode::TokenTooOld, detail, agreement.revision, receipt))
@@ -436,8 +436,8 @@ fn build_reply(
         }
         Some(Ok(ProposalOutcome::NotNumeric { revision })) => {
             let detail = format!(
-                "cannot increment: the value at revision {revision} is not an integer, or \
-                     the sum would overflow 64 bits; nothing was changed"
+                "cannot increment: the value at revision {revision} is not an integer, or the sum \
+                 would overflow 64 bits; nothing was changed"
             );
             Err(refuse(ErrorCode::NotANumber, detail, revision, receipt))
         }

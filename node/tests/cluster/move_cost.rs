@@ -275,8 +275,8 @@ fn measure_time_to_move_all_partitions() {
         assert_eq!(copied, keys, "each key once");
         let megabytes = (keys * value_bytes as u64) as f64 / 1e6;
         println!(
-            "{value_bytes} B values: {keys} keys, {megabytes:.0} MB in {count} partitions, fsynced after {elapsed:.2?}: \
-             {:.0} MB/s, {:.0} moves/s",
+            "{value_bytes} B values: {keys} keys, {megabytes:.0} MB in {count} partitions, fsynced \
+             after {elapsed:.2?}: {:.0} MB/s, {:.0} moves/s",
             megabytes / elapsed.as_secs_f64(),
             count as f64 / elapsed.as_secs_f64()
         );

@@ -73,8 +73,8 @@ pub enum AuthorityError {
     },
     /// The certificate would expire after its authority.
     #[error(
-        "the requested validity is too long: the authority itself expires in {days_left} \
-             days; specify fewer days"
+        "the requested validity is too long: the authority itself expires in {days_left} days; \
+         specify fewer days"
     )]
     Outlives {
         /// The authority's remaining validity in full days.

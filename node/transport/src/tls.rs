@@ -147,7 +147,7 @@ impl Quic {
             tracing::warn!(
                 bytes = socket.recv_buffer_size()?,
                 "the socket buffer is small and may drop packets in bursts; raise \
-                     net.core.rmem_max to 4 MiB"
+                 net.core.rmem_max to 4 MiB"
             );
         }
         let (server, config) = configs(identity).map_err(std::io::Error::other)?;
@@ -184,8 +184,8 @@ impl Quic {
     pub fn renew(&self, identity: &Identity) -> Result<(), IdentityError> {
         let files = identity.files();
         if identity.authority != self.authority {
-            let reason = "it differs from the authority that this process started with; changing the \
-                     authority requires a restart";
+            let reason = "it differs from the authority that this process started with; changing \
+                          the authority requires a restart";
             return Err(IdentityError::Unusable {
                 path: files.authority.clone(),
                 expected: "authority",

@@ -468,20 +468,20 @@ impl AccessControl {
 pub enum GrantError {
     /// The user or role name is invalid.
     #[error(
-        "invalid user or role name `{0}`: use 1 to {PRINCIPAL_BYTES_MAX} letters, digits, \
-             `-` and `_`, with the prefix `@` for a role"
+        "invalid user or role name `{0}`: use 1 to {PRINCIPAL_BYTES_MAX} letters, digits, `-` and \
+         `_`, with the prefix `@` for a role"
     )]
     Principal(String),
     /// The bucket pattern is invalid.
     #[error(
-        "invalid bucket pattern `{0}`: use a name (`carts`), a prefix (`shop-*`) or `*` for \
-             all buckets"
+        "invalid bucket pattern `{0}`: use a name (`carts`), a prefix (`shop-*`) or `*` for all \
+         buckets"
     )]
     Pattern(String),
     /// A user was given where a role is required.
     #[error(
-        "cannot grant `{0}`: it is a user; specify a role (`@{0}`) or a right (read, write \
-             or manage)"
+        "cannot grant `{0}`: it is a user; specify a role (`@{0}`) or a right (read, write or \
+         manage)"
     )]
     NotARole(Principal),
     /// The role that all users have cannot be assigned.
@@ -492,8 +492,8 @@ pub enum GrantError {
     NestedRole,
     /// The role has no grants.
     #[error(
-        "unknown role {role}; existing roles: {}. Create it by granting a right: atoll \
-             cluster grant {role} read BUCKET",
+        "unknown role {role}; existing roles: {}. Create it by granting a right: atoll cluster \
+         grant {role} read BUCKET",
         roles.join(", ")
     )]
     UnknownRole {
@@ -523,14 +523,14 @@ pub enum GrantError {
     RoleHasNoCertificate(Principal),
     /// The grant's change counter has reached its limit.
     #[error(
-        "cannot grant `{0}` again: it has reached the maximum number of changes; use a role \
-             or a different bucket pattern"
+        "cannot grant `{0}` again: it has reached the maximum number of changes; use a role or a \
+         different bucket pattern"
     )]
     ChangeLimitReached(String),
     /// The limit on grants is reached.
     #[error(
-        "the limit of {GRANTS_MAX} grants (including removed ones) is reached; use roles \
-             and patterns such as `shop-*`"
+        "the limit of {GRANTS_MAX} grants (including removed ones) is reached; use roles and \
+         patterns such as `shop-*`"
     )]
     TooMany,
     /// The limit on revocations is reached.

@@ -258,8 +258,8 @@ pub enum FaultListError {
     Idle(NodeId),
     /// The delay is too long.
     #[error(
-        "invalid delay of {0} ms: at most {FAULT_DELAY_MS_MAX} is allowed; use cut to \
-             disconnect a link"
+        "invalid delay of {0} ms: at most {FAULT_DELAY_MS_MAX} is allowed; use cut to disconnect a \
+         link"
     )]
     Delay(u32),
     /// The jitter exceeds the delay.
@@ -272,20 +272,20 @@ pub enum FaultListError {
     },
     /// The bandwidth is out of range.
     #[error(
-        "invalid bandwidth of {0} bit/s: must be {BANDWIDTH_BITS_MIN} to \
-             {BANDWIDTH_BITS_MAX}; use cut to disconnect a link"
+        "invalid bandwidth of {0} bit/s: must be {BANDWIDTH_BITS_MIN} to {BANDWIDTH_BITS_MAX}; use \
+         cut to disconnect a link"
     )]
     Bandwidth(u64),
     /// The name is too long or contains invalid characters.
     #[error(
-        "invalid fault name {0:?}: use at most {FAULT_NAME_BYTES_MAX} lowercase letters, \
-             digits and hyphens"
+        "invalid fault name {0:?}: use at most {FAULT_NAME_BYTES_MAX} lowercase letters, digits \
+         and hyphens"
     )]
     Name(String),
     /// The window is empty, or it repeats before it has ended.
     #[error(
-        "invalid fault window from {} until {:?}, every {:?} ms: it must end after it \
-             starts, and repeat only after it has ended",
+        "invalid fault window from {} until {:?}, every {:?} ms: it must end after it starts, and \
+         repeat only after it has ended",
         .0.from_ms, .0.until_ms, .0.every_ms
     )]
     Window(FaultWindow),
@@ -300,8 +300,8 @@ pub enum FaultListError {
     Slow(u32),
     /// The clock offset is out of range.
     #[error(
-        "invalid clock offset of {0} ms: must be nonzero and at most {FAULT_CLOCK_MS_MAX} \
-             in either direction"
+        "invalid clock offset of {0} ms: must be nonzero and at most {FAULT_CLOCK_MS_MAX} in \
+         either direction"
     )]
     Clock(i64),
 }

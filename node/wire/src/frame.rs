@@ -67,8 +67,8 @@ pub enum FrameError {
     Direction,
     /// The peer runs an older version that does not support this kind. Nothing was sent.
     #[error(
-        "the peer does not support {kind:?} requests: it uses protocol {peer_protocol}, and \
-             they require {since}; upgrade the peer"
+        "the peer does not support {kind:?} requests: it uses protocol {peer_protocol}, and they \
+         require {since}; upgrade the peer"
     )]
     TooNew {
         /// The kind of the request.

@@ -57,9 +57,9 @@ pub enum PlacementWarning {
     /// Spreading a partition's owners over zones gives one node noticeably more than its share,
     /// as with five nodes in three zones.
     #[error(
-        "zone {zone:?} is small: {node} holds {replicas} partition replicas, {}% above its \
-             share of {fair}, because the owners of a partition are spread over zones; add nodes \
-             to zone {zone:?} to balance the load",
+        "zone {zone:?} is small: {node} holds {replicas} partition replicas, {}% above its share \
+         of {fair}, because the owners of a partition are spread over zones; add nodes to zone \
+         {zone:?} to balance the load",
         (replicas - fair) * 100 / fair
     )]
     ZonesForceImbalance {
@@ -75,9 +75,8 @@ pub enum PlacementWarning {
     /// There are fewer zones than replicas, so a zone failure can affect several owners of a
     /// partition. Not reported for a single zone, which means that zones are not in use.
     #[error(
-        "{zones} zones for {replicas} replicas: some zones hold {together} of the \
-             {replicas} owners of a partition, which can fail together; add nodes in {} more \
-             zones",
+        "{zones} zones for {replicas} replicas: some zones hold {together} of the {replicas} \
+         owners of a partition, which can fail together; add nodes in {} more zones",
         u32::from(*replicas) - zones
     )]
     FewZones {
@@ -91,9 +90,9 @@ pub enum PlacementWarning {
     /// A weight exceeds the total weight divided by the replica count, so the node would need more
     /// than one replica of every partition.
     #[error(
-        "weight {weight} of {node} corresponds to {fair} partition replicas, but a node can \
-             hold each of the {partitions} partitions only once, so other nodes hold the rest; \
-             its maximum effective weight is {weight_max}"
+        "weight {weight} of {node} corresponds to {fair} partition replicas, but a node can hold \
+         each of the {partitions} partitions only once, so other nodes hold the rest; its maximum \
+         effective weight is {weight_max}"
     )]
     WeightOutOfReach {
         /// The node.
@@ -110,9 +109,9 @@ pub enum PlacementWarning {
     /// There are so few partition replicas per node that one more or less noticeably changes a
     /// node's load.
     #[error(
-        "{partitions} partitions with {replicas} replicas give {per_node} partition \
-             replicas to each of {nodes} nodes, fewer than the recommended {PER_NODE_MIN}, so \
-             the load is uneven; {}",
+        "{partitions} partitions with {replicas} replicas give {per_node} partition replicas to \
+         each of {nodes} nodes, fewer than the recommended {PER_NODE_MIN}, so the load is uneven; \
+         {}",
         more_partitions(Partitions::recommended(*nodes, *replicas), *nodes)
     )]
     FewPartitions {

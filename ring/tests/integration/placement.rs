@@ -281,19 +281,19 @@ fn warnings_state_the_numbers_and_the_remedy() {
 
     // Five nodes in three zones: the fifth is alone in its zone and holds a replica of everything.
     let lone = "zone \"z2\" is small: n5 holds 1024 partition replicas, 66% above its share of \
-             614, because the owners of a partition are spread over zones; add nodes to zone \
-             \"z2\" to balance the load";
+                614, because the owners of a partition are spread over zones; add nodes to zone \
+                \"z2\" to balance the load";
     check(&cluster(&[2, 2, 1]), 1024, 3, &[lone]);
     // One of three zones has an extra node. The imbalance is reported if the other zones have 13
     // nodes, but not if they have 33.
     let few = "zone \"z2\" is small: n33 holds 79 partition replicas, 3% above its share of 76, \
-             because the owners of a partition are spread over zones; add nodes to zone \"z2\" \
-             to balance the load";
+               because the owners of a partition are spread over zones; add nodes to zone \"z2\" \
+               to balance the load";
     check(&cluster(&[14, 13, 13]), 1024, 3, &[few]);
     check(&cluster(&[34, 33, 33]), 4096, 3, &[]);
 
-    let two = "2 zones for 3 replicas: some zones hold 2 of the 3 owners of a partition, which \
-             can fail together; add nodes in 1 more zones";
+    let two = "2 zones for 3 replicas: some zones hold 2 of the 3 owners of a partition, which can \
+               fail together; add nodes in 1 more zones";
     check(&cluster(&[4, 3]), 1024, 3, &[two]);
     let lone = lone.replace("z2", "z1");
     check(&cluster(&[4, 1]), 1024, 3, &[&lone, two]);
@@ -301,12 +301,12 @@ fn warnings_state_the_numbers_and_the_remedy() {
     // 1024 partitions serve 48 nodes with three replicas, not 49.
     check(&cluster(&[48]), 1024, 3, &[]);
     let few = "1024 partitions with 3 replicas give 62 partition replicas to each of 49 nodes, \
-             fewer than the recommended 64, so the load is uneven; 49 nodes need 2048 \
-             partitions, and the partition count is fixed when a cluster is created";
+               fewer than the recommended 64, so the load is uneven; 49 nodes need 2048 \
+               partitions, and the partition count is fixed when a cluster is created";
     check(&cluster(&[49]), 1024, 3, &[few]);
     let few = "32 partitions with 3 replicas give 32 partition replicas to each of 3 nodes, fewer \
-             than the recommended 64, so the load is uneven; 3 nodes need 1024 partitions, and \
-             the partition count is fixed when a cluster is created";
+               than the recommended 64, so the load is uneven; 3 nodes need 1024 partitions, and \
+               the partition count is fixed when a cluster is created";
     check(&cluster(&[3]), 32, 3, &[few]);
 
     // n1 could hold one replica of each partition and no more, as with weight 3 of 6.
@@ -314,9 +314,9 @@ fn warnings_state_the_numbers_and_the_remedy() {
         let members = [member(1, 0, weight), member(2, 0, 1), member(3, 0, 1), member(4, 0, 1)];
         members.to_vec()
     };
-    let heavy = "weight 7 of n1 corresponds to 1433 partition replicas, but a node can hold each of \
-             the 1024 partitions only once, so other nodes hold the rest; its maximum effective \
-             weight is 3";
+    let heavy = "weight 7 of n1 corresponds to 1433 partition replicas, but a node can hold each \
+                 of the 1024 partitions only once, so other nodes hold the rest; its maximum \
+                 effective weight is 3";
     check(&one_and_three(7), 1024, 2, &[heavy]);
     check(&one_and_three(3), 1024, 2, &[]);
 }

@@ -482,8 +482,8 @@ fn measure_a_thousand_nodes() {
         let (begin, _) = next_moves(&scheduled, MoveLimits { per_node: 4 }, ALL_UP);
         let chosen = start.elapsed() - planned - applied;
         println!(
-            "{topology_change:?}: {} slots, planned in {planned:?}, applied in {applied:?}, \
-                 {} of them chosen in {chosen:?}",
+            "{topology_change:?}: {} slots, planned in {planned:?}, applied in {applied:?}, {} of \
+             them chosen in {chosen:?}",
             plan.slots_moved,
             begin.len(),
         );

@@ -91,11 +91,11 @@ fn unsatisfiable_settings_are_rejected() {
     let above = "n=4 is more than the bucket's N=3: only N owners store its keys";
     check(3, "n=4", false, NAboveBucket { n: 4, bucket_n: 3 }, above);
     let r_above = "r=4 is more than n=3: a read cannot require more responses than there are \
-             participating owners";
+                   participating owners";
     check(3, "r=4", false, RAboveN { r: 4, n: 3 }, r_above);
     check(5, "n=3 r=4", true, RAboveN { r: 4, n: 3 }, r_above);
     let w_above = "w=4 is more than n=3: a write cannot require more acks than there are \
-             participating owners";
+                   participating owners";
     check(3, "w=4", false, WAboveN { w: 4, n: 3 }, w_above);
     check(5, "n=3 w=4", true, WAboveN { w: 4, n: 3 }, w_above);
     let pr_above =

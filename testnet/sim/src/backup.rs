@@ -210,7 +210,7 @@ impl RestoredBackup {
         for event in world.recorder.events() {
             match event {
                 HistoryEvent::StrongBegin(invocation) => {
-                    drop(requests.insert(invocation.op, invocation))
+                    requests.insert(invocation.op, invocation);
                 }
                 HistoryEvent::StrongEnd(completion) => {
                     if let StrongResult::Done { revision, .. }

@@ -266,8 +266,8 @@ fn run_seeds(
     let elapsed = started_at.elapsed().as_secs_f64().max(0.001);
     print!("{all}");
     println!(
-        "  {} seeds in {elapsed:.1} s: {:.0} seeds per minute, {:.0} messages per second on \
-             {jobs} threads",
+        "  {} seeds in {elapsed:.1} s: {:.0} seeds per minute, {:.0} messages per second on {jobs} \
+         threads",
         all.seeds,
         all.seeds as f64 / elapsed * 60.0,
         all.messages as f64 / elapsed

@@ -254,8 +254,7 @@ impl Nemesis {
         let kind = self.rng.choose(&self.kinds);
         let nodes = world.borrow().cluster.nodes();
         let node = self.rng.choose(&nodes);
-        if world.borrow().cluster.is_starting(node) || world.borrow().reserved_nodes.contains(&node)
-        {
+        if world.borrow().cluster.is_starting(node) {
             return;
         }
         self.faults += 1;

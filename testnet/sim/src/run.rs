@@ -202,7 +202,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     let mut recorder = Recorder::new(cluster.network.clone(), settings.verbose);
     recorder.log(format_args!(
         "seed {seed}: {nodes} nodes, {sessions} sessions, {} keys, {limits:?}, faults \
-             {fault_kinds:?}, unverified_start = {}",
+         {fault_kinds:?}, unverified_start = {}",
         keys.len(),
         cluster.unverified_start
     ));
@@ -528,7 +528,7 @@ fn find_divergence(world: &SimWorld) -> Option<String> {
             .collect();
         return Some(format!(
             "{moves} moves in progress and {wanted} planned, e.g. {one} from {owners:?} to \
-                 {target:?}; {} leader {:?}, voters {:?}, {members:?}",
+             {target:?}; {} leader {:?}, voters {:?}, {members:?}",
             world.describe_unconfirmed(),
             cluster.log.leader(),
             head.voters(),
@@ -579,7 +579,7 @@ fn find_divergence(world: &SimWorld) -> Option<String> {
             let unverified = quarantined_keys(cluster).join(", ") + &world.describe_unconfirmed();
             return Some(format!(
                 "{node} has {partitions} unverified partitions and {keys} unverified keys: \
-                     {unverified}"
+                 {unverified}"
             ));
         }
     }

@@ -155,8 +155,8 @@ impl fmt::Display for SimStats {
         )?;
         writeln!(
             f,
-            "  strong keys           {} writes, {} reads, {} transactions; {} writes \
-                 fenced; {} watch updates",
+            "  strong keys           {} writes, {} reads, {} transactions; {} writes fenced; {} \
+             watch updates",
             self.strong_writes, self.strong_reads, self.transactions, self.fenced, self.watched
         )?;
         writeln!(

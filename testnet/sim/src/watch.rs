@@ -89,8 +89,7 @@ impl Watcher {
                     self.delivered.borrow_mut().push(state);
                 } else if requested_at.elapsed() < WAIT - SLACK {
                     world.report_violation(format!(
-                        "a watcher of {KEY} was woken with {state:?} after revision \
-                             {last_revision}"
+                        "a watcher of {KEY} was woken with {state:?} after revision {last_revision}"
                     ));
                     break;
                 }

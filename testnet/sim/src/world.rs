@@ -48,8 +48,6 @@ pub struct SimWorld {
     pub recovering: BTreeMap<NodeId, bool>,
     /// Corrupt records that are not yet repaired.
     pub damaged: BTreeSet<(NodeId, Bytes)>,
-    /// Nodes that the operator is about to start or shut down. Other faults must not target them.
-    pub reserved_nodes: BTreeSet<NodeId>,
     /// True when the clients must stop.
     pub is_over: bool,
     last_op: Op,
@@ -85,7 +83,6 @@ impl SimWorld {
             disrupted_node: None,
             recovering: BTreeMap::new(),
             damaged: BTreeSet::new(),
-            reserved_nodes: BTreeSet::new(),
             is_over: false,
             last_op: 0,
             unsynced: Vec::new(),

@@ -129,8 +129,8 @@ impl ScenarioParser<'_> {
         let text = name.get_ref();
         if !Variables::is_name(text) {
             let message = format!(
-                "invalid variable name {text:?}: use lowercase letters, digits and _, \
-                     starting with a letter"
+                "invalid variable name {text:?}: use lowercase letters, digits and _, starting \
+                 with a letter"
             );
             return Err(self.error_at(name.span(), message));
         }
@@ -157,8 +157,8 @@ impl ScenarioParser<'_> {
             Some((long, short)) => Ok([long, short]),
             None => Err(self.error_at(
                 value.span(),
-                "expected a string or an integer, or { long = …, short = … } with one of \
-                     these each",
+                "expected a string or an integer, or { long = …, short = … } with one of these \
+                 each",
             )),
         }
     }
@@ -330,7 +330,7 @@ impl ScenarioParser<'_> {
             _ => None,
         };
         let message = "expected a value, { at_least = NUMBER }, { at_most = NUMBER }, { count = \
-                 NUMBER } or { has = TEXT }";
+                       NUMBER } or { has = TEXT }";
         test.ok_or_else(|| self.error_at(value.span(), message))
     }
 

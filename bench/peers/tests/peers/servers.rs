@@ -128,8 +128,9 @@ mod etcd {
     async fn etcd_satisfies_the_contract() {
         let [clients, members] = ports().map(|port: u16| format!("http://127.0.0.1:{port}"));
         let arguments = format!(
-            "--data-dir . --listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {members} \
-             --initial-advertise-peer-urls {members} --initial-cluster default={members}"
+            "--data-dir . --listen-client-urls {clients} --advertise-client-urls {clients} \
+             --listen-peer-urls {members} --initial-advertise-peer-urls {members} \
+             --initial-cluster default={members}"
         );
         let Some(_server) = ServerProcess::start("etcd", &arguments) else { return };
         let store = |serializable| {

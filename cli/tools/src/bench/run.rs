@@ -304,7 +304,7 @@ impl BenchRunArgs {
             )
             .hint(format!(
                 "omit one of them, or limit the operations in flight with --rate {rate} \
-                     --outstanding-max {concurrency}"
+                 --outstanding-max {concurrency}"
             ))),
         }
     }

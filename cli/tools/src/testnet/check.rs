@@ -128,7 +128,7 @@ pub fn window(
     let Some(first) = verdict.first() else { return Ok(None) };
     let lines = File::open(file).map_err(|error| read_error(file, &error))?;
     // The file was parsed successfully before, so every line is valid.
-    let events = read_history(BufReader::new(lines)).map_while(CliResult::ok);
+    let events = read_history(BufReader::new(lines)).map_while(Result::ok);
     Ok(Some(ViolationContext::around(first, events.chain(final_events.iter().cloned()))))
 }
 

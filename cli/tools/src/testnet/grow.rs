@@ -231,8 +231,8 @@ fn add_error(error: AddError) -> CliError {
         }
         AddError::TooMany | AddError::NoPorts(_) => CliError::refused(message),
         AddError::NotVisible { node } => CliError::new(Exit::Timeout, message).hint(format!(
-            "run `atoll testnet add` again to continue, or remove the node with `atoll \
-                 cluster leave {node}`"
+            "run `atoll testnet add` again to continue, or remove the node with `atoll cluster \
+             leave {node}`"
         )),
         AddError::Start { node, source } => {
             let failed = failed_start(&source);
@@ -241,8 +241,8 @@ fn add_error(error: AddError) -> CliError {
                 failed.message
             );
             CliError { message, ..failed }.hint(format!(
-                "atoll testnet start {node} && atoll cluster join {node}; to remove it: \
-                     atoll cluster leave {node} && atoll testnet decommission {node}"
+                "atoll testnet start {node} && atoll cluster join {node}; to remove it: atoll \
+                 cluster leave {node} && atoll testnet decommission {node}"
             ))
         }
     }

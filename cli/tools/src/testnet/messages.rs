@@ -15,8 +15,8 @@ pub fn format_event(event: &TestnetEvent) -> String {
         TestnetEvent::Warning(warning) => format!("\x1b[33mwarning\x1b[0m: {warning}"),
         TestnetEvent::SmokeCheckFailed { reason } => {
             format!(
-                "\x1b[33mwarning\x1b[0m: the nodes are running, but the test put and get \
-                     failed: {reason}"
+                "\x1b[33mwarning\x1b[0m: the nodes are running, but the test put and get failed: \
+                 {reason}"
             )
         }
         TestnetEvent::Created { dir, first_port, nodes } => {

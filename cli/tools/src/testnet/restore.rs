@@ -27,8 +27,8 @@ pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
     let name = args.testnet.as_deref().or(set.manifest().testnet.as_deref());
     let Some(name) = name else {
         return Err(refused("the backup was not taken from a testnet".into()).hint(
-            "use --config FILE on each node's host, or --testnet NAME to restore it as a \
-                 local testnet",
+            "use --config FILE on each node's host, or --testnet NAME to restore it as a local \
+             testnet",
         ));
     };
     verify(set, FileSelection::All)?;
@@ -72,8 +72,8 @@ pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
     let done = restored.await.map_err(|failed: CliError| {
         let message = failed.message.replace("nothing was restored", "not every node was restored");
         let retry_hint =
-            "retry with --set-aside; no data was removed, and nodes will not start until \
-                 the restore completes";
+            "retry with --set-aside; no data was removed, and nodes will not start until the \
+             restore completes";
         CliError { message, ..failed }.hint(retry_hint)
     })?;
     print_result(set, Some(name), &done, format);

@@ -77,7 +77,7 @@ pub async fn choose_groups(
     let owners = owners(testnet, &NodeSelection { selectors, random }, bucket).await?;
     let choose =
         |Selectors(selectors)| NodeSelection { selectors, random }.choose(testnet, &owners);
-    groups.into_iter().map(choose).collect::<CliResult<_, _>>().map_err(failed_select)
+    groups.into_iter().map(choose).collect::<Result<_, _>>().map_err(failed_select)
 }
 
 impl NodeSelectionArgs {
@@ -190,7 +190,7 @@ fn failed_select(error: SelectError) -> CliError {
 }
 
 /// Parses the value of `--random`.
-pub fn count(text: &str) -> CliResult<usize, String> {
+pub fn count(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(count) if count > 0 => Ok(count),
         Ok(_) => Err("the count must be at least 1".into()),

@@ -39,7 +39,7 @@ struct FaultLine {
 impl FromStr for TimedFault {
     type Err = String;
 
-    fn from_str(text: &str) -> CliResult<TimedFault, String> {
+    fn from_str(text: &str) -> Result<TimedFault, String> {
         let usage = || "expected e.g.: at 20s partition n1,n2 n3,n4,n5 for 10s".to_owned();
         let arguments: Vec<&str> = text.split_whitespace().collect();
         let ["at", at, fault @ ..] = &arguments[..] else { return Err(usage()) };
@@ -107,7 +107,7 @@ impl RunFaults {
     }
 
     /// Begins or ends the fault with the given index in the plan.
-    pub async fn apply_edge(&self, index: usize, edge: FaultEdge) -> CliResult<(), String> {
+    pub async fn apply_edge(&self, index: usize, edge: FaultEdge) -> Result<(), String> {
         let injection = &self.injections[index];
         let result = match edge {
             FaultEdge::Begin => injection.begin(None).await,

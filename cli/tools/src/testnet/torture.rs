@@ -104,7 +104,7 @@ struct FaultKindsArg(Vec<FaultKind>);
 impl std::str::FromStr for FaultKindsArg {
     type Err = String;
 
-    fn from_str(label: &str) -> CliResult<Self, String> {
+    fn from_str(label: &str) -> Result<Self, String> {
         Ok(FaultKindsArg(match label {
             "all" => FaultKind::ALL.to_vec(),
             "none" => Vec::new(),
@@ -151,7 +151,7 @@ pub async fn run(state_dir: &StateDir, args: TortureArgs, format: OutputFormat) 
         check_result = environment.run_and_check(&args, &kinds, interrupts.clone(), format) => Some(check_result),
     };
     listening.abort();
-    let is_clean = check_result.as_ref().is_some_and(CliResult::is_ok);
+    let is_clean = check_result.as_ref().is_some_and(Result::is_ok);
     environment.end(state_dir, is_clean).await?;
     let Some(check_result) = check_result else {
         let message = format!(
@@ -209,7 +209,7 @@ impl TortureEnvironment {
             let message = format!("history file {} already exists", history.display());
             return Err(CliError::refused(message).hint(
                 "choose another file name; an existing history is evidence and is never \
-                         overwritten",
+                 overwritten",
             ));
         }
         let launcher = Launcher { ready_limit: READY_TIMEOUT, ..launcher()? };
@@ -255,8 +255,8 @@ impl TortureEnvironment {
                     "testnet {name} does not allow fault injection, which `{kind}` requires"
                 );
                 Err(CliError::refused(message).hint(
-                    "use --faults kill,pause,stop,wipe, or a testnet started with `testnet \
-                         up --allow-faults`",
+                    "use --faults kill,pause,stop,wipe, or a testnet started with `testnet up \
+                     --allow-faults`",
                 ))
             }
         }

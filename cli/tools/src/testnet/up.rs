@@ -129,7 +129,7 @@ fn rest_of_banner(up: &UpResult, url: Option<&str>, ephemeral: bool) {
         println!("  {atoll} console                # open the web console");
         println!(
             "  eval \"$({atoll} testnet env)\"; curl -K \"$ATOLL_CURL\" \
-                 $ATOLL_HTTP/v1/buckets/default/keys/greeting"
+             $ATOLL_HTTP/v1/buckets/default/keys/greeting"
         );
     }
     println!("  {atoll} testnet kill {node}   # undo with: testnet start {node}");

@@ -179,7 +179,7 @@ impl Dashboard {
 /// Takes a snapshot twice a second, until the receiver is dropped or an error occurs.
 async fn poll_snapshots(
     testnet: Testnet,
-    snapshots: mpsc::Sender<CliResult<TestnetSample, TestnetOpenError>>,
+    snapshots: mpsc::Sender<Result<TestnetSample, TestnetOpenError>>,
 ) {
     let mut monitor = TestnetMonitor::new(testnet);
     let mut ticks = interval(POLL_INTERVAL);

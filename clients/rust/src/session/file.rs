@@ -39,7 +39,7 @@ pub enum SessionFileError {
     /// Another program has locked the file.
     #[error(
         "the session {path} is in use by another program; wait, or pass a different file to \
-             --session"
+         --session"
     )]
     InUse {
         /// The file.

@@ -67,7 +67,7 @@ pub(crate) fn write_condition(
     if kind != Kind::Strong && (given > 0 || options.token != 0) {
         // the client relies on the condition, so it must not be ignored
         let detail = "conditional writes require a strong bucket; create one with `atoll bucket \
-                 create NAME --kind strong`";
+                      create NAME --kind strong`";
         return Err(HttpProblem::new(StatusCode::CONFLICT, "no compare-and-set", detail));
     }
     if given > 1 {
@@ -75,8 +75,8 @@ pub(crate) fn write_condition(
     }
     match (if_match, if_none_match) {
         _ if unmodified.is_some() => Err(HttpProblem::bad_request(
-            "If-Unmodified-Since is not supported because strong keys have no timestamps; \
-                 use If-Match with an ETag",
+            "If-Unmodified-Since is not supported because strong keys have no timestamps; use \
+             If-Match with an ETag",
         )),
         (Some(tag), _) => revision(tag),
         (None, Some("*")) => Ok(ChangeCondition::Absent),
@@ -90,8 +90,8 @@ pub(crate) fn write_condition(
 fn revision(tag: &str) -> Result<ChangeCondition, HttpProblem> {
     if tag.starts_with("W/") {
         let status = StatusCode::PRECONDITION_FAILED;
-        let detail = "a weak ETag never matches (RFC 9110, 13.1.1); remove the `W/` prefix to match \
-                 the revision";
+        let detail = "a weak ETag never matches (RFC 9110, 13.1.1); remove the `W/` prefix to \
+                      match the revision";
         return Err(HttpProblem::new(status, "condition not met", detail));
     }
     let revision = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));

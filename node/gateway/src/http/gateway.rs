@@ -107,7 +107,7 @@ impl HttpGateway {
         };
         let method_not_allowed = || async {
             let detail = "method not allowed for this resource; the `Allow` header lists the \
-                     supported methods";
+                          supported methods";
             let status = StatusCode::METHOD_NOT_ALLOWED;
             with_standard_headers(
                 HttpProblem::new(status, "no such method", detail).into_response(),

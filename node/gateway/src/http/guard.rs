@@ -77,8 +77,8 @@ pub(crate) fn authorize(
         .and_then(|(scheme, token)| scheme.eq_ignore_ascii_case("bearer").then_some(token.trim()));
     let session = cookie(headers)?;
     let Some(token) = token.or(session) else {
-        let detail = "missing `Authorization: Bearer TOKEN` header; create a token with `atoll serve \
-                 token create NAME`";
+        let detail = "missing `Authorization: Bearer TOKEN` header; create a token with `atoll \
+                      serve token create NAME`";
         return Err(unauthorized("no token", detail, "Bearer realm=\"atoll\""));
     };
     let grant = tokens.find(token).ok_or_else(unknown_token)?;

@@ -58,7 +58,7 @@ fn document() -> Value {
             "version": env!("CARGO_PKG_VERSION"),
             "license": {"name": "MIT OR Apache-2.0", "identifier": "MIT OR Apache-2.0"},
             "description": "An eventually consistent key-value store that reports the guarantee \
-                     achieved by each request.",
+                            achieved by each request.",
         },
         "servers": [{"url": "/"}],
         "paths": paths,
@@ -292,8 +292,8 @@ fn change(bytes: &Value) -> Value {
             "key": bytes, "put": bytes, "increment": number, "delete": {"const": true},
             "if-revision": {"type": "integer", "format": "int64", "minimum": 0, "maximum": u64::MAX},
             "if-absent": {"const": true}, "if-value": bytes, "if-at-least": number,
-            "context": {"type": "string", "description": "Used with `Idempotency-Key`: the context from a read of this key before \
-                     the first attempt"},
+            "context": {"type": "string", "description": "Used with `Idempotency-Key`: the context \
+                 from a read of this key before the first attempt"},
         },
         "allOf": contradictions,
     })

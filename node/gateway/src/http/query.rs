@@ -96,8 +96,8 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
     parameter(
         "strict",
         ParameterFormat::Flag,
-        "Use a strict quorum, which fails if too few owners are reachable. `false` lets \
-             fallbacks substitute for them.",
+        "Use a strict quorum, which fails if too few owners are reachable. `false` lets fallbacks \
+         substitute for them.",
     ),
     parameter("timeout", TIMEOUT, "Timeout of the request, at most 60s."),
     parameter("via", NODE, "Coordinator node, e.g. `n3`."),

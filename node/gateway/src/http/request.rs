@@ -135,8 +135,8 @@ impl GatewayRequest {
                 Ok(session_token) => Ok(Some(session_token)),
                 Err(reason) => {
                     let detail = format!(
-                        "`Atoll-Session` must be `new` or the value from the last response \
-                             for this key: {reason}"
+                        "`Atoll-Session` must be `new` or the value from the last response for \
+                         this key: {reason}"
                     );
                     Err(HttpProblem::bad_request(detail))
                 }
@@ -151,8 +151,8 @@ impl GatewayRequest {
             Some("none") => Ok(ContextHeader::None),
             Some(token) => parse_context(token).map(ContextHeader::Token).map_err(|reason| {
                 let detail = format!(
-                    "`Atoll-Context` must be `none` or the value from a response for this \
-                         key: {reason}"
+                    "`Atoll-Context` must be `none` or the value from a response for this key: \
+                     {reason}"
                 );
                 HttpProblem::bad_request(detail)
             }),

@@ -98,31 +98,31 @@ const CONTEXT: HeaderSpec = HeaderSpec {
     name: "Atoll-Context",
     pattern: "^(none|[A-Za-z0-9_-]+)$",
     description: "Causal context: the `Atoll-Context` of an earlier response for this key. If \
-             omitted, the key is read first; `none` supersedes no version.",
+                  omitted, the key is read first; `none` supersedes no version.",
 };
 const SESSION: HeaderSpec = HeaderSpec {
     name: "Atoll-Session",
     pattern: "^(new|[A-Za-z0-9_-]+)$",
-    description: "Session token: the `Atoll-Session` of the last response for this key; `new` starts \
-             a session.",
+    description: "Session token: the `Atoll-Session` of the last response for this key; `new` \
+                  starts a session.",
 };
 const IDEMPOTENCY: HeaderSpec = HeaderSpec {
     name: "Idempotency-Key",
     pattern: r#"^"?(0*[1-9a-fA-F][0-9a-fA-F]{0,15}|[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12})"?$"#,
-    description: "Operation ID: a UUID or up to 32 hex digits. Retries with the same ID are applied \
-             only once.",
+    description: "Operation ID: a UUID or up to 32 hex digits. Retries with the same ID are \
+                  applied only once.",
 };
 const PREFER: HeaderSpec = HeaderSpec {
     name: "Prefer",
     pattern: "^.*$",
     description: "`return=representation` returns the coordinator's value after the write in \
-             `after`. Not supported in strong buckets.",
+                  `after`. Not supported in strong buckets.",
 };
 const IF_MATCH: HeaderSpec = HeaderSpec {
     name: "If-Match",
     pattern: r#"^"[0-9]{1,19}"$"#,
     description: "Write only if the key is at this revision (the `ETag` of a response). Strong \
-             buckets only.",
+                  buckets only.",
 };
 const IF_NONE_MATCH: HeaderSpec = HeaderSpec {
     name: "If-None-Match",
@@ -155,7 +155,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
                 200,
                 BYTES,
                 "The raw value, or a JSON document for CRDT values and with `Accept: \
-                     application/json`",
+                 application/json`",
             ),
             ResponseSpec(
                 300,
@@ -207,12 +207,12 @@ pub(crate) const RESOURCES: &[Resource] = &[
         headers: &[],
         body: None,
         description: "List keys (a full scan), one page at a time or as a stream with `Accept: \
-                 application/x-ndjson`",
+                      application/x-ndjson`",
         responses: &[ResponseSpec(
             200,
             JSON,
-            "A page, or a stream with one key per line that ends with `{\"done\":true}` or \
-                 a problem",
+            "A page, or a stream with one key per line that ends with `{\"done\":true}` or a \
+             problem",
         )],
     },
     Resource {

@@ -60,8 +60,8 @@ pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpPro
     let TransactionRequest { changes } =
         serde_json::from_slice(&request.body.bytes).map_err(|error| {
             let detail = format!(
-                "invalid transaction; expected {{\"changes\": [{{\"key\": \"a\", \"put\": \
-                 \"b\"}}, …]}}: {error}"
+                "invalid transaction; expected {{\"changes\": [{{\"key\": \"a\", \"put\": \"b\"}}, \
+                 …]}}: {error}"
             );
             HttpProblem::bad_request(detail)
         })?;

@@ -54,7 +54,7 @@ impl LargeReads {
             Err(_) => {
                 let detail = format!(
                     "cannot read the key ({} MiB): too many large keys are being read \
-                         concurrently; read fewer at a time or increase --timeout",
+                     concurrently; read fewer at a time or increase --timeout",
                     bytes >> 20
                 );
                 let retry_after_ms = RETRY_AFTER.as_millis() as u32;

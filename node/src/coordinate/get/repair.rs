@@ -186,8 +186,8 @@ impl QuorumRead {
                     needed: needs.acks,
                     retry_after_ms: 0,
                     detail: format!(
-                        "blocking read repair was confirmed by only {} of {} replicas; the \
-                             key can be read without repair=blocking",
+                        "blocking read repair was confirmed by only {} of {} replicas; the key can \
+                         be read without repair=blocking",
                         tally.acks(),
                         needs.acks
                     ),

@@ -154,9 +154,9 @@ impl QuorumRead {
         }
         let partition = self.route.partition.0;
         let detail = format!(
-            "every replica of this key is corrupt. Inspect the remaining data with `atoll \
-                 debug dump {partition} --node NODE`, or accept the loss with `atoll repair run \
-                 {partition} --accept-loss`"
+            "every replica of this key is corrupt. Inspect the remaining data with `atoll debug \
+             dump {partition} --node NODE`, or accept the loss with `atoll repair run {partition} \
+             --accept-loss`"
         );
         Some(Failure {
             needed: self.options.quorum.r(),
@@ -172,10 +172,10 @@ impl QuorumRead {
         let state: Vec<String> =
             self.responses.iter().map(|(target, _)| target.node().to_string()).collect();
         let detail = format!(
-            "the session has observed {missing} for this key, but the replicas that \
-                 responded ({}) do not have it. The missing writes are on unreachable nodes, or \
-                 were acknowledged with --dw below -w and lost in a crash. Wait for the nodes to \
-                 return (see `atoll status`), or start a new session, which may read older data",
+            "the session has observed {missing} for this key, but the replicas that responded ({}) \
+             do not have it. The missing writes are on unreachable nodes, or were acknowledged \
+             with --dw below -w and lost in a crash. Wait for the nodes to return (see `atoll \
+             status`), or start a new session, which may read older data",
             state.join(", ")
         );
         Failure {
@@ -209,29 +209,28 @@ impl QuorumRead {
             message += &match self.unconfirmed.contains(&self.coordinator.cluster.id) {
                 true => format!("; {}", self.coordinator.replica.lifecycle.recovery.explain()),
                 false => format!(
-                    "; {unconfirmed}: not synchronized with enough replicas since startup, \
-                         so the response does not count (`atoll status` shows which are missing)"
+                    "; {unconfirmed}: not synchronized with enough replicas since startup, so the \
+                     response does not count (`atoll status` shows which are missing)"
                 ),
             };
         }
         if !recovering.is_empty() {
             message += &match is_one {
                 true => format!(
-                    "; {recovering} has lost data, and its response does not count until it \
-                         has synchronized with the other owners (`atoll repair status` shows the \
-                         progress)"
+                    "; {recovering} has lost data, and its response does not count until it has \
+                     synchronized with the other owners (`atoll repair status` shows the progress)"
                 ),
                 false => format!(
-                    "; {recovering} have lost data, and their responses do not count until \
-                         they have synchronized with the other owners (`atoll repair status` \
-                         shows the progress)"
+                    "; {recovering} have lost data, and their responses do not count until they \
+                     have synchronized with the other owners (`atoll repair status` shows the \
+                     progress)"
                 ),
             };
         }
         if !message.is_empty() && !unreachable.is_empty() {
             message += &format!(
-                ". This requires {}: start it, with an empty data directory if necessary, \
-                     or replace it with a new node (`atoll cluster invite`, then `leave --dead`)",
+                ". This requires {}: start it, with an empty data directory if necessary, or \
+                 replace it with a new node (`atoll cluster invite`, then `leave --dead`)",
                 join_names(&mut unreachable.into_iter())
             );
         }

@@ -283,8 +283,8 @@ pub(crate) fn unverified_failure(replica: &LocalReplica, row: &Bytes) -> Failure
 /// Returns the error for an owner that has detected a data loss.
 pub(crate) fn lost_data(replica: &LocalReplica) -> Failure {
     let detail = format!(
-        "{} is recovering from data loss and cannot vote on this key until it has \
-             synchronized with the other replicas",
+        "{} is recovering from data loss and cannot vote on this key until it has synchronized \
+         with the other replicas",
         replica.cluster.id
     );
     Failure { retry_after_ms: 100, ..Failure::refused(ErrorCode::Corrupt, detail) }

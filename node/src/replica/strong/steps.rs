@@ -192,8 +192,7 @@ impl PaxosCounters {
                 }
             };
             let detail = format!(
-                "{error}; strong keys need no context: use `--if-revision` for a \
-                     conditional write"
+                "{error}; strong keys need no context: use `--if-revision` for a conditional write"
             );
             Failure::refused(code, detail)
         })?;

@@ -177,8 +177,8 @@ pub enum DefinitionError {
     ZeroN,
     /// The replication factor exceeds the cluster's.
     #[error(
-        "N={n} exceeds the {replicas} owners of each partition; add owners with `atoll \
-             cluster rebalance --replicas N`"
+        "N={n} exceeds the {replicas} owners of each partition; add owners with `atoll cluster \
+         rebalance --replicas N`"
     )]
     NAboveReplicas {
         /// The requested replication factor.
@@ -188,8 +188,8 @@ pub enum DefinitionError {
     },
     /// The name is reserved for the default bucket.
     #[error(
-        "the name `{DEFAULT_BUCKET}` is reserved for the built-in register bucket; choose \
-             another name"
+        "the name `{DEFAULT_BUCKET}` is reserved for the built-in register bucket; choose another \
+         name"
     )]
     Default,
     /// The consistency levels conflict with each other or with N.
@@ -197,8 +197,8 @@ pub enum DefinitionError {
     Quorum(#[from] QuorumError),
     /// Consistency levels were set on a strong bucket.
     #[error(
-        "r, w, pr, pw, dw, sloppy and repair cannot be set on a strong bucket: it always \
-             uses a majority of the owners"
+        "r, w, pr, pw, dw, sloppy and repair cannot be set on a strong bucket: it always uses a \
+         majority of the owners"
     )]
     LevelsOnStrongBucket,
     /// The timeout is out of range.

@@ -480,8 +480,8 @@ pub const ID_DIGITS_MIN: usize = 8;
 pub enum ResolveBucketError {
     /// No bucket has this name.
     #[error(
-        "there is no bucket `{name}`; list buckets with `atoll bucket list`, or create it \
-             with `atoll bucket create {name} --kind KIND`"
+        "there is no bucket `{name}`; list buckets with `atoll bucket list`, or create it with \
+         `atoll bucket create {name} --kind KIND`"
     )]
     Unknown {
         /// The requested name.
@@ -495,8 +495,8 @@ pub enum ResolveBucketError {
     },
     /// The text after `@` is not a valid ID prefix.
     #[error(
-        "invalid bucket `{text}`: `@` must be followed by {ID_DIGITS_MIN} to 32 hexadecimal \
-             digits of the bucket ID; see `atoll bucket list`"
+        "invalid bucket `{text}`: `@` must be followed by {ID_DIGITS_MIN} to 32 hexadecimal digits \
+         of the bucket ID; see `atoll bucket list`"
     )]
     InvalidId {
         /// The text to resolve.
@@ -519,7 +519,7 @@ pub enum BucketChangeError {
     /// A bucket with this name and a different definition exists.
     #[error(
         "the bucket `{name}` already exists, as {kind} with N={n}; drop it first, alter its \
-             properties, or choose another name"
+         properties, or choose another name"
     )]
     Exists {
         /// The name.
@@ -546,8 +546,8 @@ pub enum BucketChangeError {
     CannotDropDefault,
     /// The bucket limit is reached.
     #[error(
-        "bucket limit reached: a cluster has at most {BUCKETS_MAX} live and \
-             {RETIRED_BUCKETS_MAX} dropped buckets; drop a bucket or use an existing one"
+        "bucket limit reached: a cluster has at most {BUCKETS_MAX} live and {RETIRED_BUCKETS_MAX} \
+         dropped buckets; drop a bucket or use an existing one"
     )]
     TooMany,
 }

@@ -265,8 +265,8 @@ fn at_scale_random_changes_do_not_degrade_placement() {
             before = after;
         }
         println!(
-            "30 changes from 100 to {} nodes, {zones} zones, {weights:?} weights: \
-             moved {moved_in_all}, bound {bound_in_all}",
+            "30 changes from 100 to {} nodes, {zones} zones, {weights:?} weights: moved \
+             {moved_in_all}, bound {bound_in_all}",
             members.len()
         );
         assert!(percent_above(moved_in_all, bound_in_all) <= 5.0);

@@ -61,7 +61,7 @@ fn check_key(name: Option<&str>, replicas: &[RegisterReplica], findings: &mut Fi
                 } else {
                     format!(
                         "node {other} holds {first_values:?} and node {node} holds \
-                             {current_values:?}"
+                         {current_values:?}"
                     )
                 });
             }

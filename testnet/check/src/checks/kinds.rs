@@ -109,8 +109,8 @@ fn check_final_state(name: &str, key: &CrdtKeyHistory<'_>, findings: &mut Findin
             findings.add(Property::Convergence, Some(name), &[], || {
                 let (first_fields, other_fields) = (&first.fields, &other.fields);
                 format!(
-                    "the states or contexts differ: node {one} holds {first_fields:?} and \
-                         node {two} holds {other_fields:?}"
+                    "the states or contexts differ: node {one} holds {first_fields:?} and node \
+                     {two} holds {other_fields:?}"
                 )
             });
         }

@@ -140,7 +140,7 @@ impl ReadClass<'_> {
                     let through = history.entries[history.timeline[*since as usize].0].op;
                     format!(
                         "the read missed {op}, which was guaranteed to be visible after the \
-                             response to {through}"
+                         response to {through}"
                     )
                 });
                 break;
@@ -167,8 +167,8 @@ impl ReadClass<'_> {
                 let through = self.history.entries[self.history.timeline[since as usize].0].op;
                 let value = pair.0;
                 format!(
-                    "the read returned {value}, which {by} superseded; that was guaranteed \
-                         to be visible after the response to {through}"
+                    "the read returned {value}, which {by} superseded; that was guaranteed to be \
+                     visible after the response to {through}"
                 )
             });
         }

@@ -167,8 +167,8 @@ impl<'a> SessionObligationTracker<'a> {
                 let by = history.entries[*by].op;
                 findings.add(self.property, key, &[read.op, pair.0, by], || {
                     format!(
-                        "session {} had observed {by}, which superseded {}, but the read \
-                             returns that value again",
+                        "session {} had observed {by}, which superseded {}, but the read returns \
+                         that value again",
                         read.session, pair.0
                     )
                 });
@@ -226,8 +226,8 @@ pub(crate) fn check_monotonic_writes(
                             &operations,
                             || {
                                 format!(
-                                    "the read returned {two} but not {one}, which the same \
-                                         session wrote earlier"
+                                    "the read returned {two} but not {one}, which the same session \
+                                     wrote earlier"
                                 )
                             },
                         );
@@ -244,8 +244,8 @@ pub(crate) fn check_monotonic_writes(
                                 &operations,
                                 || {
                                     format!(
-                                        "the read returned {two} and also {}, which the \
-                                             same session had already superseded",
+                                        "the read returned {two} and also {}, which the same \
+                                         session had already superseded",
                                         pair.0
                                     )
                                 },
@@ -327,8 +327,8 @@ pub(crate) fn check_writes_follow_reads(
                                 &operations,
                                 || {
                                     format!(
-                                        "the read returned {two} but not {value}, which \
-                                             that write's session had read earlier"
+                                        "the read returned {two} but not {value}, which that \
+                                         write's session had read earlier"
                                     )
                                 },
                             );

@@ -128,8 +128,8 @@ fn crdt_updates_and_final_states_are_formatted() {
     assert_eq!(
         lines,
         [
-            ">    1.000000 s  session 1   change 1: tags add x y, n=3 w=2 pw=2 dw=2:  \
-                 stored as n1:1:1, after 4.2 ms",
+            ">    1.000000 s  session 1   change 1: tags add x y, n=3 w=2 pw=2 dw=2:  stored as \
+             n1:1:1, after 4.2 ms",
             "    final state: n1 holds tags {x}, context n1:1:1-1",
             "    final state: n2 holds tags {x}, context n1:1:1-1",
         ]

@@ -167,7 +167,7 @@ impl Nemesis {
             _ => return None,
         };
         let (old, new) = self.rng.choose(&choices);
-        let is_free = |node| !cluster.is_starting(node) && !world.reserved_nodes.contains(&node);
+        let is_free = |node| !cluster.is_starting(node);
         (is_free(old) && is_free(new)).then_some((old, new))
     }
 

@@ -269,8 +269,8 @@ pub fn print_healed(testnet: &Testnet, updated: &[NodeFaultList], all: bool, for
                 if all {
                     "no link, disk or clock fault was active"
                 } else {
-                    "no link fault was active; use `heal --all` for disk, clock and \
-                         certificate faults"
+                    "no link fault was active; use `heal --all` for disk, clock and certificate \
+                     faults"
                 }
             );
         }

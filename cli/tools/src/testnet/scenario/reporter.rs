@@ -108,7 +108,7 @@ impl ScenarioReporter {
         };
         println!(
             "\n\x1b[2mtestnet {name}: {summary}; you can also run the following commands in \
-                 another terminal\x1b[0m"
+             another terminal\x1b[0m"
         );
     }
 
@@ -285,8 +285,8 @@ impl ScenarioReporter {
                     println!("command output and files: {}", testbed.dir().display());
                     if testbed.is_dedicated() {
                         println!(
-                            "the nodes are stopped; to read their logs: atoll testnet logs \
-                                 --name {0}\nto remove the testnet: atoll testnet down {0}",
+                            "the nodes are stopped; to read their logs: atoll testnet logs --name \
+                             {0}\nto remove the testnet: atoll testnet down {0}",
                             testbed.name()
                         );
                     }

@@ -178,8 +178,8 @@ fn check_free(state_dir: &StateDir, name: &str) -> Result<(), CliError> {
         return Ok(());
     }
     let message = format!(
-        "testnet {name} is already running: the scenario is in progress elsewhere or was \
-             run with --keep"
+        "testnet {name} is already running: the scenario is in progress elsewhere or was run with \
+         --keep"
     );
     Err(CliError::new(Exit::Refused, message).hint(format!("atoll testnet down {name}")))
 }

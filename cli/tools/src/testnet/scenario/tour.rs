@@ -79,10 +79,11 @@ pub async fn run(
     exit_result(&last)
 }
 
-const WELCOME: &str = "Welcome to Atoll. Each key is stored on three nodes, its owners, and each request \
-         specifies how many of them must respond. This tour demonstrates the trade-offs by \
-         injecting faults into real nodes on this machine. Every line that begins with $ is a \
-         command that you can run yourself. Ctrl-C stops the tour and cleans up.";
+const WELCOME: &str = "Welcome to Atoll. Each key is stored on three nodes, its owners, and each \
+                       request specifies how many of them must respond. This tour demonstrates the \
+                       trade-offs by injecting faults into real nodes on this machine. Every line \
+                       that begins with $ is a command that you can run yourself. Ctrl-C stops the \
+                       tour and cleans up.";
 
 const NEXT_STEPS: &str = "\
 The tour is complete. Next steps:

@@ -74,8 +74,8 @@ pub(super) fn client(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisRes
             let user = login.as_ref().map_or("", |(_, grant)| &grant.name).replace(' ', "_");
             let resp = *protocol as u8;
             Ok(RespReply::text(format!(
-                "id={id} name={name} db={database} user={user} resp={resp} \
-                     lib-name={library} lib-ver={version}\n"
+                "id={id} name={name} db={database} user={user} resp={resp} lib-name={library} \
+                 lib-ver={version}\n"
             )))
         }
         (other, _) => Err(unknown_subcommand(other, "ID, GETNAME, SETNAME, SETINFO and INFO")),

@@ -149,7 +149,7 @@ fn name(command: &CommandSpec) -> RespReply {
 pub(super) fn unknown_subcommand(name: &str, supported: &str) -> RedisError {
     format!(
         "ERR unknown subcommand or wrong number of arguments for '{name}'; Atoll supports \
-             {supported}"
+         {supported}"
     )
     .into()
 }

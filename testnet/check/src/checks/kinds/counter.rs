@@ -51,8 +51,8 @@ pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
                 if before.0 > now.0 || (before.0 == now.0 && before != now) {
                     findings.add(Property::CountedOnce, Some(&name), &[request.op], || {
                         format!(
-                            "session {by} reuses sequence number {sequence} for another \
-                                 increment: it was rolled back or duplicated"
+                            "session {by} reuses sequence number {sequence} for another increment: \
+                             it was rolled back or duplicated"
                         )
                     });
                 }
@@ -164,8 +164,8 @@ fn check_reads(field: &CrdtField<'_>, name: &str, findings: &mut Findings) {
         if value > most {
             findings.add(Property::CountedOnce, Some(name), &[read.op], || {
                 format!(
-                    "the read returned {value}, but the increments started by then total \
-                         only {most}"
+                    "the read returned {value}, but the increments started by then total only \
+                     {most}"
                 )
             });
         }

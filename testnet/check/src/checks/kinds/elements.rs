@@ -162,16 +162,16 @@ fn check_final_state(
                 if let Some(add) = element_history.adds.iter().find(must_survive) {
                     findings.add(Property::NoLostWrites, Some(&name), &[add.op], || {
                         format!(
-                            "node {node} does not hold {element}, although no removal can \
-                                 have observed its addition"
+                            "node {node} does not hold {element}, although no removal can have \
+                             observed its addition"
                         )
                     });
                 }
             } else if element_history.started.is_none() {
                 findings.add(Property::ErrorsAccurate, Some(&name), &[], || {
                     format!(
-                        "node {node} holds {element}, although its addition was reported as \
-                             `not applied`"
+                        "node {node} holds {element}, although its addition was reported as `not \
+                         applied`"
                     )
                 });
             } else if !element_history
@@ -181,8 +181,8 @@ fn check_final_state(
             {
                 findings.add(Property::NoResurrection, Some(&name), &[], || {
                     format!(
-                        "node {node} holds {element}, although every addition of it was \
-                             observed by a removal"
+                        "node {node} holds {element}, although every addition of it was observed \
+                         by a removal"
                     )
                 });
             }

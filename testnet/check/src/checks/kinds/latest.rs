@@ -129,24 +129,20 @@ pub(super) fn check_lww(field: &CrdtField<'_>, findings: &mut Findings) {
             (Some(value), _) => match writer(value) {
                 None => findings.add(Property::NoPhantom, Some(&name), &[], || {
                     format!(
-                        "node {node} holds value {value}, which was never written to \
-                                 this field"
+                        "node {node} holds value {value}, which was never written to this field"
                     )
                 }),
                 Some(request) if !request.may_have_applied() => {
                     findings.add(Property::ErrorsAccurate, Some(&name), &[request.op], || {
                         format!(
-                            "node {node} holds the value, although its write was reported \
-                                 as `not applied`"
+                            "node {node} holds the value, although its write was reported as `not \
+                             applied`"
                         )
                     });
                 }
                 Some(request) if after.context_covers(request) => {
                     findings.add(Property::NoResurrection, Some(&name), &[request.op], || {
-                        format!(
-                            "node {node} holds the value, although a later write \
-                                     superseded it"
-                        )
+                        format!("node {node} holds the value, although a later write superseded it")
                     });
                 }
                 Some(_) => {}

@@ -32,8 +32,7 @@ pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
             if writer(value).is_none_or(|put| put.started > read.ended) {
                 findings.add(Property::NoPhantom, Some(&name), &[read.op], || {
                     format!(
-                        "the read returned value {value}, which had not been written to \
-                             this field"
+                        "the read returned value {value}, which had not been written to this field"
                     )
                 });
             }
@@ -57,8 +56,8 @@ pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
                 Some(put) if !put.may_have_applied() => {
                     findings.add(Property::ErrorsAccurate, Some(&name), &[put.op], || {
                         format!(
-                            "node {node} holds the value, although its write was reported \
-                                 as `not applied`"
+                            "node {node} holds the value, although its write was reported as `not \
+                             applied`"
                         )
                     });
                 }
@@ -76,7 +75,7 @@ pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
                 findings.add(Property::NoLostWrites, Some(&name), &[put.op], || {
                     format!(
                         "node {node} does not hold the value, although no write can have \
-                             superseded it"
+                         superseded it"
                     )
                 });
             }

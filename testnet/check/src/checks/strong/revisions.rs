@@ -69,8 +69,8 @@ pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings)
                     report(
                         &[entry],
                         format!(
-                            "revision {revision} has value {written:?}, but the read \
-                                 returned {value:?}"
+                            "revision {revision} has value {written:?}, but the read returned \
+                             {value:?}"
                         ),
                     );
                 }
@@ -100,8 +100,8 @@ pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings)
                     report(
                         &[entry],
                         format!(
-                            "the operation succeeded at revision {current}, where its \
-                                 condition was false"
+                            "the operation succeeded at revision {current}, where its condition \
+                             was false"
                         ),
                     );
                 }
@@ -213,8 +213,8 @@ fn check_real_time(entries: &[StrongEntry], report: &mut impl FnMut(&[&StrongEnt
             report(
                 &[entry, other],
                 format!(
-                    "the operation returned revision {revision} after revision {before} had \
-                         been returned"
+                    "the operation returned revision {revision} after revision {before} had been \
+                     returned"
                 ),
             );
         }
