@@ -1,6 +1,7 @@
-"""The package against a testnet of its own: python3 -m unittest discover -s tests
+"""Tests the client against a temporary testnet: python3 -m unittest discover -s tests
 
-ATOLL names the program, which must be built."""
+Set ATOLL to the path of the `atoll` executable. The default is target/release/atoll.
+"""
 
 import os
 import subprocess
@@ -13,17 +14,17 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
-from atoll import Atoll, Problem, Siblings  # noqa: E402
+from atoll import Atoll, AtollError, SiblingsError  # noqa: E402
 
-PROGRAM = os.environ.get("ATOLL", str(HERE.parents[2] / "target/release/atoll"))
+EXECUTABLE = os.environ.get("ATOLL", str(HERE.parents[2] / "target/release/atoll"))
 
 
-class AgainstATestnet(unittest.TestCase):
+class ClientTest(unittest.TestCase):
     @classmethod
     def setUpClass(cls) -> None:
-        home = tempfile.TemporaryDirectory()
-        cls.addClassCleanup(home.cleanup)
-        cls.environment = {**os.environ, "ATOLL_HOME": home.name}
+        state_dir = tempfile.TemporaryDirectory()
+        cls.addClassCleanup(state_dir.cleanup)
+        cls.environment = {**os.environ, "ATOLL_HOME": state_dir.name}
         for name in ("ATOLL_CLUSTER", "ATOLL_TESTNET"):
             cls.environment.pop(name, None)
         cls.addClassCleanup(cls.run_atoll, "testnet", "down")
@@ -32,31 +33,31 @@ class AgainstATestnet(unittest.TestCase):
             cls.run_atoll("bucket", "create", kind, "--kind", kind)
         lines = cls.run_atoll("testnet", "env").splitlines()
         variables = dict(line.removeprefix("export ").split("=", 1) for line in lines)
-        os.environ.update({name: variables[name].strip("'") for name in ("ATOLL_HTTP", "ATOLL_CURL")})
-        cls.atoll = Atoll.from_environment()
-        cls.atoll._patience = 60  # a busy disk stalls for seconds
+        for name in ("ATOLL_HTTP", "ATOLL_CURL"):
+            os.environ[name] = variables[name].strip("'")
+        cls.atoll = Atoll.from_environment(timeout=60)  # a busy disk can stall for seconds
         cls.addClassCleanup(cls.atoll.close)
 
     @classmethod
     def run_atoll(cls, *arguments: str) -> str:
-        ran = subprocess.run([PROGRAM, *arguments], env=cls.environment, capture_output=True, text=True, check=False)
-        assert ran.returncode == 0, ran.stderr
-        return ran.stdout
+        command = [EXECUTABLE, *arguments]
+        result = subprocess.run(command, env=cls.environment, capture_output=True, text=True)
+        assert result.returncode == 0, result.stderr
+        return result.stdout
 
-    def test_bytes_and_siblings(self) -> None:
-        """Any bytes under any key; of siblings all are shown, and what replaces them replaces all."""
+    def test_binary_keys_round_trip_and_put_resolves_siblings(self) -> None:
         bucket = self.atoll.bucket("default")
         for key in ("cart", "..", b"\xff\x00/", "ä b"):
             self.assertEqual(bucket.get(key).values, [])
             bucket.put(key, bytes(range(256)))
             bucket.put(key, "text")
             self.assertEqual(bucket.get(key).value, b"text")
-        nothing = bucket.get("never")
-        bucket.put("both", "apples", nothing)
-        bucket.put("both", "pears", nothing)
+        absent = bucket.get("missing")
+        bucket.put("both", "apples", absent)
+        bucket.put("both", "pears", absent)
         both = bucket.get("both")
         self.assertEqual(sorted(both.values), [b"apples", b"pears"])
-        with self.assertRaises(Siblings):
+        with self.assertRaises(SiblingsError):
             _ = both.value
         bucket.put("both", b"+".join(sorted(both.values)), both)
         self.assertEqual(bucket.get("both").value, b"apples+pears")
@@ -64,26 +65,25 @@ class AgainstATestnet(unittest.TestCase):
         self.assertIsNone(bucket.get("both").value)
         self.assertIn(b"cart", set(bucket.keys("c")))
 
-    def test_sets(self) -> None:
+    def test_set_supports_add_and_remove_but_rejects_put(self) -> None:
         tags = self.atoll.bucket("set")
         tags.add("photo", "sea", b"\xff")
         tags.remove("photo", "sea")
         self.assertEqual(tags.members("photo"), {b"\xff"})
-        with self.assertRaises(Problem) as refused:
-            tags.put("photo", "a register's")
-        self.assertEqual((refused.exception.status, refused.exception.effect), (409, "not applied"))
+        with self.assertRaises(AtollError) as raised:
+            tags.put("photo", "plain value")
+        self.assertEqual((raised.exception.status, raised.exception.effect), (409, "not applied"))
 
-    def test_strong_keys_compare_before_they_set(self) -> None:
-        """`seen` was ignored: the second of two writers replaced a value that it had never seen."""
-        seats = self.atoll.bucket("strong")
-        free = seats.get("12A")
-        seats.put("12A", "ann", free)
-        with self.assertRaises(Problem) as refused:
-            seats.put("12A", "ben", free)
-        self.assertEqual((refused.exception.status, seats.get("12A").value), (412, b"ann"))
+    def test_strong_put_with_stale_previous_fails(self) -> None:
+        bookings = self.atoll.bucket("strong")
+        free = bookings.get("12A")
+        bookings.put("12A", "ann", free)
+        with self.assertRaises(AtollError) as raised:
+            bookings.put("12A", "ben", free)
+        self.assertEqual((raised.exception.status, bookings.get("12A").value), (412, b"ann"))
 
-    def test_strong_keys_that_are_old_can_be_changed(self) -> None:
-        """After 64 changes and a restart every put ended with `outcome forgotten`. A number was read as 0."""
+    def test_strong_key_is_writable_after_many_writes_and_a_restart(self) -> None:
+        """A strong key retains 64 operation IDs. Beyond that, a write needs a fresh context."""
         bank = self.atoll.bucket("strong")
         for number in range(70):
             bank.put("ann", str(number))
@@ -92,22 +92,22 @@ class AgainstATestnet(unittest.TestCase):
         bank.increment("ann", 5)
         self.assertEqual(bank.count("ann"), 105)
 
-    def test_sessions(self) -> None:
-        """With one answer each, a reader could meet an owner that has not heard of the write. In a session never."""
+    def test_session_reads_its_own_writes(self) -> None:
+        """Without a session, R = W = 1 allows a read from an owner that lacks the write."""
         bucket = self.atoll.bucket("default", r=1, w=1).session()
         for number in range(50):
             bucket.put("own", str(number))
             self.assertEqual(bucket.get("own").value, str(number).encode())
 
-    def test_a_counter_survives_a_partition(self) -> None:
-        """Four threads count while a node is cut off and comes back: each increment is repeated, and counts once."""
+    def test_increments_count_once_during_a_partition(self) -> None:
+        """Four threads increment a counter while a node is isolated and then reconnected."""
         counters = self.atoll.bucket("counter", timeout="300ms")
 
-        def count() -> None:
+        def increment() -> None:
             for _ in range(50):
                 counters.increment("visits")
 
-        threads = [threading.Thread(target=count) for _ in range(4)]
+        threads = [threading.Thread(target=increment) for _ in range(4)]
         for thread in threads:
             thread.start()
         self.run_atoll("testnet", "fault", "add", "isolate", "n1")
