@@ -39,11 +39,16 @@ for name in "${selected[@]}"; do
 done
 trap summary EXIT
 
-# Installs those of the given Debian packages that are missing.
+# Installs the given Debian packages if any of them is missing.
 install_packages() {
     dpkg -s "$@" >/dev/null 2>&1 && return
     local sudo=
     [ "$(id -u)" = 0 ] || sudo=sudo
     $sudo apt-get update -qq
     $sudo apt-get install -qqy --no-install-recommends "$@" >/dev/null
+}
+
+# Installs the programs that the examples in the documentation use.
+install_example_tools() {
+    type curl jq redis-cli >/dev/null 2>&1 || install_packages curl jq redis-tools
 }

@@ -1,5 +1,5 @@
 # An example of three Atoll nodes on one host. Copy this file and `atolld` into a directory made by
-# `atoll cluster init`. See "systemd and Docker Compose" in docs/reference.md.
+# `atoll cluster init`. See "Docker Compose" in docs/operate/deploy.md.
 name: atoll
 
 x-node: &node

@@ -54,7 +54,7 @@ impl StartFixture {
 fn launcher(program: &str) -> Launcher {
     // Use a short timeout for programs that never respond, and a long one for those that exit.
     let ready_limit = match program {
-        "silent" | "stubborn" => Duration::from_millis(700),
+        "unresponsive" | "ignores-sigterm" => Duration::from_millis(700),
         _ => Duration::from_secs(20),
     };
     Launcher {
@@ -74,7 +74,7 @@ fn overrides(base_port: u16) -> SpecOverrides {
 #[tokio::test]
 async fn node_exit_is_reported_with_status_and_last_log_lines() {
     let fixture = StartFixture::new();
-    let error = fixture.fails_to_start("refuses", &overrides(21_001)).await;
+    let error = fixture.fails_to_start("invalid-config", &overrides(21_001)).await;
     assert!(error.to_string().ends_with("did not become ready: it exited with status 2"));
     let (last_lines, log) = error.log().unwrap();
     assert_eq!(last_lines, ["reading the configuration", "unknown setting colour"]);
@@ -82,7 +82,7 @@ async fn node_exit_is_reported_with_status_and_last_log_lines() {
     fixture.assert_all_stopped();
 
     // The log is appended to, but only the lines of this start are reported.
-    let error = fixture.fails_to_start("refuses", &overrides(21_001)).await;
+    let error = fixture.fails_to_start("invalid-config", &overrides(21_001)).await;
     assert_eq!(error.log().unwrap().0.len(), 2);
 }
 
@@ -100,22 +100,22 @@ async fn failure_of_one_node_stops_the_others() {
 #[tokio::test]
 async fn failed_first_start_removes_partial_data_but_later_ones_keep_it() {
     let fixture = StartFixture::new();
-    fixture.up("half-done", &overrides(21_151)).await;
+    fixture.up("partial-store", &overrides(21_151)).await;
     let node = &fixture.testnet().nodes()[0];
     assert!(node.log().is_file());
     assert!(!node.dir().join("data").exists());
 
     fs::create_dir(node.dir().join("data")).unwrap();
-    fixture.up("refuses", &overrides(21_151)).await;
+    fixture.up("invalid-config", &overrides(21_151)).await;
     assert!(node.dir().join("data").is_dir());
 }
 
 #[tokio::test]
 async fn unresponsive_node_times_out_and_is_stopped() {
     let fixture = StartFixture::new();
-    let error = fixture.fails_to_start("silent", &overrides(21_201)).await;
+    let error = fixture.fails_to_start("unresponsive", &overrides(21_201)).await;
     let StartError::Timeout { last_lines, .. } = error else { panic!("{error}") };
-    assert_eq!(last_lines, ["up and silent"]);
+    assert_eq!(last_lines, ["running but unresponsive"]);
     fixture.assert_all_stopped();
 }
 
@@ -123,7 +123,7 @@ async fn unresponsive_node_times_out_and_is_stopped() {
 #[tokio::test]
 async fn an_interrupt_leaves_nothing_running() {
     let fixture = StartFixture::new();
-    let launcher = launcher("silent");
+    let launcher = launcher("unresponsive");
     let interrupt = || tokio::time::sleep(Duration::from_millis(200));
     let outcome =
         up(&fixture.state_dir, &launcher, &overrides(21_301), interrupt(), &mut |_| {}).await;
@@ -140,7 +140,7 @@ async fn an_interrupt_leaves_nothing_running() {
 #[tokio::test]
 async fn node_that_ignores_sigterm_is_killed() {
     let fixture = StartFixture::new();
-    let slow = Launcher { stop_limit: Duration::from_millis(300), ..launcher("stubborn") };
+    let slow = Launcher { stop_limit: Duration::from_millis(300), ..launcher("ignores-sigterm") };
     let outcome = up(&fixture.state_dir, &slow, &overrides(21_401), pending(), &mut |_| {}).await;
     assert!(matches!(outcome, Err(UpError::Start(_))));
     fixture.assert_all_stopped();
@@ -149,7 +149,7 @@ async fn node_that_ignores_sigterm_is_killed() {
 #[tokio::test]
 async fn process_in_stale_pid_file_is_not_signaled() {
     let fixture = StartFixture::new();
-    fixture.up("refuses", &overrides(21_501)).await;
+    fixture.up("invalid-config", &overrides(21_501)).await;
     let testnet = fixture.testnet();
     let node = &testnet.nodes()[0];
     let mut unrelated = std::process::Command::new("sleep").arg("20").spawn().unwrap();
@@ -160,7 +160,7 @@ async fn process_in_stale_pid_file_is_not_signaled() {
     stop::kill(std::slice::from_ref(node), &mut |_| {}).await.unwrap();
     stop::stop(vec![node.clone()], Duration::from_secs(1), &mut |_| {}).await.unwrap();
     fs::write(node.dir().join("pid"), &stale).unwrap();
-    fixture.up("refuses", &overrides(21_501)).await;
+    fixture.up("invalid-config", &overrides(21_501)).await;
 
     assert!(unrelated.try_wait().unwrap().is_none(), "it must have survived");
     unrelated.kill().unwrap();
@@ -171,9 +171,9 @@ async fn process_in_stale_pid_file_is_not_signaled() {
 #[tokio::test]
 async fn saved_ports_are_reserved_and_never_change() {
     let fixture = StartFixture::new();
-    fixture.up("refuses", &overrides(21_601)).await;
+    fixture.up("invalid-config", &overrides(21_601)).await;
     let second = SpecOverrides { name: Some("second".into()), ..overrides(21_601) };
-    fixture.up("refuses", &second).await;
+    fixture.up("invalid-config", &second).await;
     let (first, second) = (
         fixture.testnet().spec().first_port,
         Testnet::open(&fixture.state_dir, Some("second")).unwrap().spec().first_port,
@@ -181,7 +181,7 @@ async fn saved_ports_are_reserved_and_never_change() {
     assert!(second >= first + 3, "{first} {second}");
 
     let held = std::net::UdpSocket::bind(("127.0.0.1", first + 1)).unwrap();
-    let error = fixture.up("refuses", &overrides(21_601)).await;
+    let error = fixture.up("invalid-config", &overrides(21_601)).await;
     assert!(matches!(error, UpError::PortTaken { port, .. } if port == first + 1), "{error}");
     drop(held);
     assert_eq!(fixture.testnet().spec().first_port, first);
@@ -203,9 +203,14 @@ async fn ports_taken_before_first_start_are_replaced_by_next_block() {
         TestnetEvent::PortTaken { port } => assert!((port - blocks[0]) < 3),
         _ => {}
     };
-    let outcome =
-        up(&fixture.state_dir, &launcher("refuses"), &overrides(21_651), pending(), &mut on_event)
-            .await;
+    let outcome = up(
+        &fixture.state_dir,
+        &launcher("invalid-config"),
+        &overrides(21_651),
+        pending(),
+        &mut on_event,
+    )
+    .await;
     assert!(matches!(outcome, Err(UpError::Start(_))));
     assert_eq!(blocks.len(), 2);
     assert_eq!(fixture.testnet().spec().first_port, blocks[1]);
@@ -217,8 +222,9 @@ async fn ports_taken_before_first_start_are_replaced_by_next_block() {
 #[tokio::test]
 async fn conflicting_option_is_rejected_without_changes() {
     let fixture = StartFixture::new();
-    fixture.up("refuses", &overrides(21_701)).await;
-    let error = fixture.up("refuses", &SpecOverrides { nodes: Some(4), ..overrides(21_701) }).await;
+    fixture.up("invalid-config", &overrides(21_701)).await;
+    let error =
+        fixture.up("invalid-config", &SpecOverrides { nodes: Some(4), ..overrides(21_701) }).await;
     let text = "--nodes 4 conflicts with the saved settings of testnet dev: nodes = 3";
     assert_eq!(error.to_string(), text);
     assert_eq!(fixture.testnet().nodes().len(), 3);
@@ -227,7 +233,8 @@ async fn conflicting_option_is_rejected_without_changes() {
 #[tokio::test]
 async fn invalid_settings_leave_no_directory() {
     let fixture = StartFixture::new();
-    let error = fixture.up("refuses", &SpecOverrides { nodes: Some(2), ..overrides(21_801) }).await;
+    let error =
+        fixture.up("invalid-config", &SpecOverrides { nodes: Some(2), ..overrides(21_801) }).await;
     assert!(matches!(error, UpError::Spec(_)), "{error}");
     assert!(!fixture.state_dir.entry("dev").unwrap().exists());
 }
@@ -235,9 +242,9 @@ async fn invalid_settings_leave_no_directory() {
 #[tokio::test]
 async fn up_fails_immediately_while_testnet_is_locked() {
     let fixture = StartFixture::new();
-    fixture.up("refuses", &overrides(21_901)).await;
+    fixture.up("invalid-config", &overrides(21_901)).await;
     let _held = fixture.testnet().lock(Duration::ZERO).await.unwrap();
-    let error = fixture.up("refuses", &overrides(21_901)).await;
+    let error = fixture.up("invalid-config", &overrides(21_901)).await;
     assert!(matches!(error, UpError::Open(TestnetOpenError::Busy { .. })), "{error}");
 }
 
@@ -245,10 +252,12 @@ async fn up_fails_immediately_while_testnet_is_locked() {
 async fn removing_testnet_in_custom_dir_keeps_unrelated_files() {
     let fixture = StartFixture::new();
     let dir: PathBuf = fixture.dir.path().join("elsewhere");
-    fixture.up("refuses", &SpecOverrides { dir: Some(dir.clone()), ..overrides(22_001) }).await;
+    fixture
+        .up("invalid-config", &SpecOverrides { dir: Some(dir.clone()), ..overrides(22_001) })
+        .await;
     assert!(dir.join("n1/log").is_file());
     fs::write(dir.join("notes"), "mine").unwrap();
-    let launcher = launcher("refuses");
+    let launcher = launcher("invalid-config");
     atoll_testnet::down(&fixture.state_dir, &launcher, &fixture.testnet(), true, &mut |_| {})
         .await
         .unwrap();
@@ -262,13 +271,13 @@ async fn removing_testnet_in_custom_dir_keeps_unrelated_files() {
 #[tokio::test]
 async fn node_removed_from_ring_is_dropped_from_testnet() {
     let fixture = StartFixture::new();
-    fixture.up("refuses", &overrides(22_201)).await;
+    fixture.up("invalid-config", &overrides(22_201)).await;
     let testnet = fixture.testnet();
     let third = vec![testnet.nodes()[2].clone()];
     let mut events = Vec::new();
     let mut on_event = |event| events.push(event);
     let outcome =
-        start::start(&testnet, &launcher("let-go"), third, pending(), &mut on_event).await;
+        start::start(&testnet, &launcher("removed"), third, pending(), &mut on_event).await;
     let error = outcome.unwrap_err();
     assert!(matches!(error, StartError::NoMembers { .. }), "{error}");
     assert!(error.to_string().starts_with("n3 is no longer in the ring"), "{error}");
@@ -287,7 +296,7 @@ async fn a_node_inherits_no_files() {
     // Clear CLOEXEC, as for a descriptor inherited from the parent.
     rustix::io::fcntl_setfd(&ours, rustix::io::FdFlags::empty()).unwrap();
     let arguments = [ours.as_raw_fd().to_string(), path.display().to_string()];
-    let launcher = Launcher { node_arguments: arguments.into(), ..launcher("looks-for-a-file") };
+    let launcher = Launcher { node_arguments: arguments.into(), ..launcher("checks-inherited-fd") };
     let outcome =
         up(&fixture.state_dir, &launcher, &overrides(22_301), pending(), &mut |_| {}).await;
     let Err(UpError::Start(error)) = outcome else { panic!("{outcome:?}") };
@@ -297,13 +306,15 @@ async fn a_node_inherits_no_files() {
 #[tokio::test]
 async fn failed_or_interrupted_start_of_one_node_stops_it() {
     let fixture = StartFixture::new();
-    fixture.up("refuses", &overrides(22_101)).await;
+    fixture.up("invalid-config", &overrides(22_101)).await;
     let testnet = fixture.testnet();
     let first = vec![testnet.nodes()[0].clone()];
-    let outcome = start::start(&testnet, &launcher("silent"), first, pending(), &mut |_| {}).await;
+    let outcome =
+        start::start(&testnet, &launcher("unresponsive"), first, pending(), &mut |_| {}).await;
     assert!(matches!(outcome, Err(StartError::Timeout { .. })));
     let first = vec![testnet.nodes()[0].clone()];
-    let outcome = start::start(&testnet, &launcher("silent"), first, ready(()), &mut |_| {}).await;
+    let outcome =
+        start::start(&testnet, &launcher("unresponsive"), first, ready(()), &mut |_| {}).await;
     assert!(matches!(outcome, Err(StartError::Interrupted)));
     fixture.assert_all_stopped();
 }
