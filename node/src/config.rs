@@ -1,22 +1,6 @@
 //! The node configuration file (TOML). Unknown settings are rejected so that typos are detected.
 //!
-//! ```toml
-//! format = 1                    # version of this file format
-//! node = "n1"                   # never reused, not even for a replacement node
-//! listen = "127.0.0.1:7401"     # UDP; must match the address in the view
-//! data = "data"                 # paths are relative to this file
-//! view = "../view.json"         # the initial cluster view; read only at the first start
-//! secret = "../cluster.secret"  # 64 hex digits; binds context tokens to the cluster; mode 0600
-//! ca = "../ca.pem"
-//! certificate = "node.pem"
-//! key = "node.key"              # mode 0600
-//! hint_bytes_per_owner_max = 268435456  # optional: hint storage limit per unreachable owner
-//! hint_hours_max = 24           # optional: after this, hints go to the key's other owners
-//! scrub_days = 14               # optional: duration of one full scan for corruption
-//! clock_bound_ms = 500          # optional: maximum clock offset for accepting `lww` writes
-//! threads = 4                   # optional: request threads; default: one per core
-//! unverified_start = "serve"    # optional: or "wait" for unreachable replicas after a start
-//! ```
+//! `docs/reference/settings.md` is generated from the comments on `NodeConfigFile`.
 
 use std::{
     net::SocketAddr,
@@ -172,21 +156,43 @@ impl Default for Timers {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NodeConfigFile {
+    /// The version of the file format, which is 1.
     #[serde(rename = "format")]
     _format: u32,
+    /// The node ID, such as `n1`. An ID is never reused, not even for a replacement node.
     node: String,
+    /// The UDP address to listen on. It must match the node's address in the cluster view.
     listen: SocketAddr,
+    /// The data directory.
     data: PathBuf,
+    /// The JSON file with the initial cluster view. It is read only at the first start.
     view: PathBuf,
+    /// The file with the cluster secret (64 hex digits), which authenticates context tokens. Only
+    /// its owner may have read access.
     secret: PathBuf,
+    /// The cluster's CA certificate, in PEM format.
     ca: PathBuf,
+    /// The node's certificate, in PEM format.
     certificate: PathBuf,
+    /// The node's private key, in PEM format. Only its owner may have read access.
     key: PathBuf,
+    /// The maximum size in bytes of the hints stored for one unreachable owner. Beyond it, the node
+    /// rejects further hints for that owner.
     hint_bytes_per_owner_max: Option<u64>,
+    /// The number of hours for which an owner may be down before its hints are sent to the key's
+    /// other owners instead.
     hint_hours_max: Option<u32>,
+    /// The duration in days of one full background scan for corruption.
     scrub_days: Option<u32>,
+    /// The maximum offset in milliseconds from the other nodes' clocks. Beyond it, the node rejects
+    /// writes to `lww` buckets.
     clock_bound_ms: Option<u64>,
+    /// The number of request threads, 1 to 1024. It overrides `--default-threads` and
+    /// `ATOLL_THREADS`.
     threads: Option<usize>,
+    /// The behavior after a start if another replica is unreachable. `serve` trusts the local disk.
+    /// `wait` keeps the node out of strong and strict quorums until the replica returns.
+    /// `--unverified-start` and `ATOLL_UNVERIFIED_START` override this setting.
     unverified_start: Option<UnverifiedStart>,
 }
 
@@ -348,7 +354,7 @@ mod tests {
     #[test]
     fn paths_are_relative_to_the_file() {
         let config =
-            NodeConfig::parse(VALID_CONFIG, Path::new("valid configuration")).expect("good");
+            NodeConfig::parse(VALID_CONFIG, Path::new("/srv/n2")).expect("valid configuration");
         assert_eq!(config.node, NodeId(2));
         assert_eq!(config.data, Path::new("/srv/n2/data"));
         assert_eq!(config.secret, Path::new("/etc/atoll/secret"));

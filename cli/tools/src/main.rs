@@ -16,6 +16,8 @@ use clap::{Args as _, Subcommand};
 use futures_util::FutureExt as _;
 
 mod bench;
+#[cfg(test)]
+mod reference;
 mod testnet;
 mod tune;
 

@@ -1,0 +1,272 @@
+//! Generates the pages in `docs/reference`. Each test fails if its page is out of date, and
+//! rewrites the page if `ATOLL_BLESS=1` is set.
+//!
+//! The generators are in this crate because it links the definitions of all executables.
+
+use std::{collections::BTreeMap, env, fs, path::Path};
+
+use atoll_cli::{failure::failure, receipt::RequestClass};
+use atoll_client::RequestError;
+use atoll_gateway::http::{GATEWAY_PROBLEMS, metric_descriptions, status_for_code};
+use atoll_node::NodeConfig;
+use atoll_wire::{ErrorCode, Failure};
+use clap::{Arg, Command};
+
+const REGENERATE: &str = "ATOLL_BLESS=1 cargo test --workspace --bins reference::";
+
+#[test]
+fn commands_page_is_current() {
+    let mut atoll = crate::all_commands().disable_help_subcommand(true);
+    atoll.build();
+    let mut page = format!(
+        "# Commands\n\n\
+         `atoll COMMAND --help` prints the same information. `atoll` executes `atolld` for\n\
+         `atoll node`, and `atoll-tools` for `atoll testnet`, `atoll bench` and `atoll tune`.\n\
+         `atolld run` takes the options of [`atoll node run`](#atoll-node-run).\n\n\
+         These options apply to every command:\n\n{}",
+        argument_table(atoll.get_arguments().filter(|arg| arg.is_global_set()))
+    );
+    page += &subcommand_table(&atoll);
+    let mut groups = BTreeMap::new();
+    for command in subcommands(&atoll) {
+        page += &describe_command(command, &mut groups);
+    }
+    check("commands.md", &page);
+}
+
+#[test]
+fn settings_page_is_current() {
+    let dir = tempfile::tempdir().unwrap();
+    let required = "format = 1\nnode = 'n1'\nlisten = '127.0.0.1:7401'\ndata = ''\nview = ''\n\
+                    secret = ''\nca = ''\ncertificate = ''\nkey = ''";
+    fs::write(dir.path().join("node.toml"), required).unwrap();
+    let config = NodeConfig::load(&dir.path().join("node.toml")).unwrap();
+    let default = |setting: &str| match setting {
+        "hint_bytes_per_owner_max" => config.hint_limits.bytes_per_owner_max.to_string(),
+        "hint_hours_max" => (config.hint_limits.downtime_max.as_secs() / 3600).to_string(),
+        "scrub_days" => (config.scrub_period.as_secs() / 86_400).to_string(),
+        "clock_bound_ms" => config.clock_bound.as_millis().to_string(),
+        "threads" => config.threads.map_or("one per core".into(), |count| count.to_string()),
+        "unverified_start" => format!("`{}`", config.unverified_start),
+        _ => panic!("add the default of `{setting}` here"),
+    };
+    let settings = |file: &str, declaration: &str| {
+        let rows = documented_items(file, declaration).into_iter().filter_map(|(field, doc)| {
+            let (name, rust_type) = field.trim_start_matches("pub ").split_once(": ")?;
+            let (rust_type, default) = match rust_type.strip_prefix("Option<") {
+                Some("ProfileFile>") => return None, // not stored in the file
+                Some(inner) => (inner.trim_end_matches('>'), default(name)),
+                None => (rust_type, "required".into()),
+            };
+            let toml_type = match rust_type {
+                "u32" | "u64" | "usize" => "integer",
+                "String" | "ClusterId" | "UnverifiedStart" => "string",
+                "PathBuf" => "path",
+                "SocketAddr" => "`IP:PORT`",
+                "Vec<SocketAddr>" => "array of `IP:PORT`",
+                _ => panic!("add the TOML type of `{rust_type}` here"),
+            };
+            Some([format!("`{}`", name.trim_start_matches('_')), toml_type.into(), default, doc])
+        });
+        table(["Setting", "Type", "Default", "Meaning"], rows)
+    };
+    let page = format!(
+        "# Settings\n\n\
+         Both files are TOML. Unknown settings are rejected, and relative paths are resolved\n\
+         against the directory of the file.\n\n\
+         ## Node configuration\n\n\
+         `atoll cluster init` and `atoll testnet up` write a `node.toml` for each node. A node\n\
+         reads the file when it starts. [`atoll node run`](commands.md#atoll-node-run) lists\n\
+         the options and environment variables of the server.\n\n{}\n\
+         ## Client profile\n\n\
+         `--cluster` or `ATOLL_CLUSTER` selects a `profile.toml`. `ATOLL_SEEDS=IP:PORT,...`\n\
+         supplies additional seeds for one command.\n\n{}",
+        settings("node/src/config.rs", "struct NodeConfigFile {"),
+        settings("clients/rust/src/profile.rs", "pub struct Profile {"),
+    );
+    check("settings.md", &page);
+}
+
+#[test]
+fn errors_page_is_current() {
+    let meanings = documented_items("node/wire/src/failure.rs", "codes! {");
+    assert_eq!(meanings.len(), ErrorCode::ALL.len());
+    let errors = ErrorCode::ALL.iter().zip(meanings).map(|(&code, (_, meaning))| {
+        let error = RequestError::Failed(Box::new(Failure::refused(code, "")));
+        let exit = failure(RequestClass::Write, &error).exit as u8;
+        let status = status_for_code(code).as_u16();
+        [
+            code.number().to_string(),
+            format!("`{code}`"),
+            status.to_string(),
+            exit.to_string(),
+            meaning,
+        ]
+    });
+    let problems =
+        GATEWAY_PROBLEMS.iter().map(|(status, title)| [status.to_string(), format!("`{title}`")]);
+    let exits = documented_items("cli/src/exit.rs", "pub enum Exit {")
+        .into_iter()
+        .map(|(variant, meaning)| [variant.split_once(" = ").unwrap().1.to_owned(), meaning]);
+    let page = format!(
+        "# Errors and exit codes\n\n\
+         ## Error codes\n\n\
+         The meaning of a code never changes. Codes below 100 are caused by the request, codes\n\
+         from 100 by the state of the cluster, and codes from 200 by a problem on one node.\n\
+         A [failed write](../concepts/quorums.md#failed-writes) may still have been applied.\n\n\
+         {}\n\
+         ## HTTP gateway errors\n\n\
+         The [HTTP gateway](../develop/http.md) reports these errors itself.\n\n{}\n\
+         ## Exit codes\n\n\
+         All executables exit with 0 on success.\n\n{}",
+        table(["Code", "Name", "HTTP status", "Exit code", "Meaning"], errors),
+        table(["HTTP status", "Title"], problems),
+        table(["Exit code", "Meaning"], exits),
+    );
+    check("errors.md", &page);
+}
+
+#[test]
+fn metrics_page_is_current() {
+    let metrics = metric_descriptions()
+        .map(|(name, kind, help)| [format!("`{name}`"), kind.into(), help.into()]);
+    let page = format!(
+        "# Metrics\n\n\
+         The HTTP gateway [exports](../operate/monitoring.md#prometheus) these metrics. Every\n\
+         series has the label `node`. Request counts and durations also have the label `op`\n\
+         (`read` or `write`), and metrics about another node have the label `peer`. An\n\
+         unreachable node has only the series `atoll_up`.\n\n{}",
+        table(["Metric", "Type", "Meaning"], metrics)
+    );
+    check("metrics.md", &page);
+}
+
+/// Renders a command and its subcommands. `groups` maps each table of options that has its own
+/// heading to the first command that had it, so that later commands can link to that command.
+fn describe_command(command: &Command, groups: &mut BTreeMap<String, String>) -> String {
+    let name = command.get_bin_name().expect("the command is built");
+    let level = "#".repeat(name.split(' ').count());
+    let about = command.get_long_about().or(command.get_about()).expect("a description");
+    let usage = command.clone().render_usage().to_string().replace("Usage: ", "");
+    let mut text = format!("\n{level} {name}\n\n```text\n{usage}\n```\n\n{}\n", prose(about));
+    let mut by_heading = BTreeMap::<_, Vec<_>>::new();
+    for arg in command.get_arguments() {
+        let is_common = arg.is_global_set() || ["help", "version"].contains(&arg.get_id().as_str());
+        if !is_common && !arg.is_hide_set() {
+            by_heading.entry(arg.get_help_heading()).or_default().push(arg);
+        }
+    }
+    for (heading, args) in by_heading {
+        let table = argument_table(args.into_iter());
+        text += &match (heading, groups.get(&table)) {
+            (None, _) => format!("\n{table}"),
+            (Some(heading), Some(first)) => {
+                format!("\n{heading}: see [`{first}`](#{}).\n", first.replace(' ', "-"))
+            }
+            (Some(heading), None) => {
+                groups.insert(table.clone(), name.to_owned());
+                format!("\n{heading}:\n\n{table}")
+            }
+        };
+    }
+    text += &subcommand_table(command);
+    if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {
+        text += &format!("\n```text\n{notes}\n```\n");
+    }
+    text.extend(subcommands(command).map(|command| describe_command(command, groups)));
+    text
+}
+
+fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
+    command.get_subcommands().filter(|command| !command.is_hide_set())
+}
+
+fn subcommand_table(command: &Command) -> String {
+    if !command.has_subcommands() {
+        return String::new();
+    }
+    let rows = subcommands(command).map(|command| {
+        let name = command.get_bin_name().expect("the command is built");
+        let about = command.get_about().expect("a description");
+        [format!("[`{name}`](#{})", name.replace(' ', "-")), prose(about)]
+    });
+    format!("\n{}", table(["Command", "Description"], rows))
+}
+
+fn argument_table<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
+    let rows = args.map(|arg| {
+        let mut help = arg.get_long_help().or(arg.get_help()).map(prose).unwrap_or_default();
+        let values = arg.get_possible_values().into_iter().filter(|value| !value.is_hide_set());
+        let values = values.map(|value| value.get_name().to_owned()).collect();
+        let defaults = arg
+            .get_default_values()
+            .iter()
+            .filter(|_| !arg.is_hide_default_value_set())
+            .map(|value| value.display().to_string());
+        let variable = arg.get_env().map(|name| name.display().to_string());
+        let notes: [(_, Vec<String>); 3] = [
+            ("values", values),
+            ("default", defaults.collect()),
+            ("env", Vec::from_iter(variable)),
+        ];
+        for (label, items) in notes {
+            if arg.get_action().takes_values() && !items.is_empty() {
+                help += &format!(" [{label}: `{}`]", items.join("`, `"));
+            }
+        }
+        let short = arg.get_long().and(arg.get_short()).map(|letter| format!("-{letter}, "));
+        [format!("`{}{arg}`", short.unwrap_or_default()), help]
+    });
+    table(["Argument", "Description"], rows)
+}
+
+/// Escapes the characters of a help text that Markdown would interpret outside code spans.
+fn prose(help: impl ToString) -> String {
+    let help = help.to_string();
+    let parts = help.split('`').enumerate().map(|(index, part)| match index % 2 {
+        0 => part.replace('<', r"\<").replace('*', r"\*"),
+        _ => part.to_owned(),
+    });
+    parts.collect::<Vec<_>>().join("`")
+}
+
+fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let mut text = format!("| {} |\n|{}\n", header.join(" | "), "---|".repeat(N));
+    for row in rows {
+        let cells =
+            row.map(|cell| cell.replace('|', r"\|").replace("\n\n", "<br>").replace('\n', " "));
+        text += &format!("| {} |\n", cells.join(" | "));
+    }
+    text
+}
+
+/// Returns each field or variant of a top-level declaration in a source file, with its doc comment.
+fn documented_items(file: &str, declaration: &str) -> Vec<(String, String)> {
+    let source = fs::read_to_string(repository().join(file)).unwrap();
+    let (_, body) = source.split_once(&format!("\n{declaration}\n")).expect(declaration);
+    let (mut items, mut doc) = (Vec::new(), Vec::new());
+    for line in body.lines().take_while(|line| *line != "}").map(str::trim) {
+        if let Some(comment) = line.strip_prefix("///") {
+            doc.push(comment.trim());
+        } else if !line.is_empty() && !line.starts_with('#') {
+            assert!(!doc.is_empty(), "{file}: `{line}` needs a doc comment");
+            items.push((line.trim_end_matches(',').to_owned(), doc.join(" ")));
+            doc.clear();
+        }
+    }
+    items
+}
+
+fn check(file: &str, page: &str) {
+    let path = repository().join("docs/reference").join(file);
+    let page = format!("<!-- Generated from the code by `{REGENERATE}`. -->\n\n{page}");
+    if env::var_os("ATOLL_BLESS").is_some_and(|bless| bless == "1") {
+        fs::write(&path, &page).unwrap();
+    }
+    let is_current = fs::read_to_string(&path).is_ok_and(|committed| committed == page);
+    assert!(is_current, "docs/reference/{file} is out of date; run `{REGENERATE}`");
+}
+
+fn repository() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+}
