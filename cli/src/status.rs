@@ -66,6 +66,10 @@ fn row(cluster: &ClusterStatus, node: &MemberReport) -> Vec<String> {
     let share = format!("{:.1} %", node.ownership.share * 100.0);
     let mut row = cells![id, state_label, address, zone, weight, share, vote];
     let mut notes: Vec<String> = node.reason.iter().cloned().chain(node.warnings()).collect();
+    if !node.cannot_reach.is_empty() {
+        let peers: Vec<String> = node.cannot_reach.iter().map(ToString::to_string).collect();
+        notes.push(format!("link down: cannot reach {}", peers.join(", ")));
+    }
     match &node.status {
         Some(status) => row.extend(cells![
             status.epoch,
@@ -92,13 +96,16 @@ fn row(cluster: &ClusterStatus, node: &MemberReport) -> Vec<String> {
 /// Formats the lines below the table.
 fn summary(status: &ClusterStatus) -> String {
     let view = &status.view;
-    let mut lines = vec![format!(
-        "\ncluster {}, epoch {}: {} partitions with {} replicas each",
-        view.cluster(),
-        view.epoch(),
-        view.partitions().count(),
-        view.replicas()
-    )];
+    let mut lines = vec![
+        format!("\n{}", status.availability.summary),
+        format!(
+            "cluster {}, epoch {}: {} partitions with {} replicas each",
+            view.cluster(),
+            view.epoch(),
+            view.partitions().count(),
+            view.replicas()
+        ),
+    ];
     if let Some(reachable) = status.voters_reachable {
         let leader = status.leader.map_or("no leader".into(), |node| format!("leader {node}"));
         lines.push(format!("{leader}, {reachable} of {} voters reachable", view.voters().len()));

@@ -1,13 +1,24 @@
 //! Cluster status, collected from each node directly: `atoll.status/v1`.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+mod availability;
+mod connectivity;
+#[cfg(test)]
+mod tests;
 
-use atoll_client::{Client, NodeId, NodeStatus, View};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use atoll_client::{Client, NodeId, NodeStatus, RequestError, View};
 use atoll_ring::{Member, PartitionOwners};
 use atoll_wire::SparseHistogram;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use serde::Serialize;
 
+pub use self::availability::{Availability, ReplicaAvailability};
+use self::connectivity::Connectivity;
 use crate::{expiry::CertificateExpiry, moves::MovesDocument, object, ring, unless_empty};
 
 /// A snapshot of the status of all cluster members.
@@ -16,6 +27,8 @@ pub struct ClusterStatus {
     pub view: Arc<View>,
     /// The result of the status request to each member.
     pub nodes: Vec<MemberReport>,
+    /// Whether every partition has a quorum.
+    pub availability: Availability,
     /// The reason why topology changes are blocked. `None` if they are not, or if the caller is not
     /// an operator.
     pub frozen: Option<String>,
@@ -48,8 +61,13 @@ pub struct MemberReport {
     pub member: Member,
     /// Its share of the ring.
     pub ownership: Ownership,
-    /// The reason why the member is unhealthy, if it is.
+    /// The reason why the member is unhealthy, if it is. The failure of another node or of a link
+    /// does not make a member unhealthy.
     pub reason: Option<String>,
+    /// True if it serves clients but has no working link to another node.
+    pub is_isolated: bool,
+    /// The peers that it cannot reach although they are serving requests and are not isolated.
+    pub cannot_reach: Vec<NodeId>,
     /// The member's status, or `None` if it did not respond.
     pub status: Option<NodeStatus>,
 }
@@ -58,17 +76,14 @@ impl ClusterStatus {
     /// Queries all members concurrently, with `timeout` for each request.
     pub async fn fetch(client: &Arc<Client>, timeout: Duration) -> ClusterStatus {
         let view = client.view();
-        let owned = ownership(&view);
         let query_member = async |member: &Member| {
-            let (reason, status) = match client.status(member.id, timeout).await {
-                Ok(status) => (health_problems(&status), Some(status)),
-                Err(error) => (Some(error.to_string()), None),
-            };
-            let ownership = owned.get(&member.id).copied().unwrap_or_default();
-            MemberReport { member: member.clone(), ownership, reason, status }
+            client.status(member.id, timeout).await.map_err(|error| unreachable_reason(&error))
         };
-        let nodes = join_all(view.members().iter().map(query_member)).await;
-        let reports = client.moves(timeout).await.into_iter();
+        let responses = join_all(view.members().iter().map(query_member)).await;
+        let bucket_ns = replication_factors(client, &responses, timeout);
+        let (reports, bucket_ns) = join(client.moves(timeout), bucket_ns).await;
+        let (nodes, availability) = diagnose(&view, responses, &bucket_ns);
+        let reports = reports.into_iter();
         let reports = reports.filter_map(|(node, report)| Some((node, report.ok()?))).collect();
         let moves = MovesDocument::from_reports(&view, &reports);
         let frozen = moves.frozen.as_ref().map(|reason| ring::frozen_message(&view, reason));
@@ -78,13 +93,22 @@ impl ClusterStatus {
         let voters_reachable = reports.values().map(|report| report.voters_reachable).max();
         let mut waits = reports.values().map(|report| &report.voters_wait);
         let voters_wait = waits.find(|reason| !reason.is_empty()).cloned();
-        ClusterStatus { view, nodes, frozen, moves, leader, voters_reachable, voters_wait }
+        ClusterStatus {
+            view,
+            nodes,
+            availability,
+            frozen,
+            moves,
+            leader,
+            voters_reachable,
+            voters_wait,
+        }
     }
 
     /// Returns true if every node responds, serves requests, reaches its peers and has no
     /// unverified data.
     pub fn is_healthy(&self) -> bool {
-        self.nodes.iter().all(|node| node.reason.is_none())
+        self.nodes.iter().all(|node| node.reason.is_none() && node.cannot_reach.is_empty())
     }
 
     /// Returns the nodes that were invited and have not registered yet.
@@ -99,6 +123,7 @@ impl ClusterStatus {
             cluster: self.view.cluster().to_string(),
             epoch: self.view.epoch().0,
             healthy: self.is_healthy(),
+            availability: &self.availability,
             partitions: self.view.partitions().count(),
             replicas: self.view.replicas(),
             ?leader: self.leader.map(|node| node.to_string()),
@@ -125,6 +150,19 @@ impl MemberReport {
         if self.status.is_some() { "up" } else { "unreachable" }
     }
 
+    /// Returns the first of these that applies: `unreachable`, `starting`, `isolated`,
+    /// `recovering`, `degraded` (read-only or clock skew) or `healthy`.
+    pub fn condition(&self) -> &'static str {
+        match &self.status {
+            None => "unreachable",
+            Some(status) if !status.starting_reason.is_empty() => "starting",
+            Some(_) if self.is_isolated => "isolated",
+            Some(status) if is_recovering(status) => "recovering",
+            Some(_) if self.reason.is_some() => "degraded",
+            Some(_) => "healthy",
+        }
+    }
+
     /// Returns the conditions that will become problems unless an operator acts.
     pub fn warnings(&self) -> Vec<String> {
         let Some(status) = &self.status else { return Vec::new() };
@@ -144,20 +182,96 @@ impl MemberReport {
 
     fn document(&self) -> impl Serialize {
         let warnings = self.warnings();
+        let cannot_reach: Vec<String> = self.cannot_reach.iter().map(NodeId::to_string).collect();
         object! {
             node: self.member.id.to_string(),
             address: self.member.address.to_string(),
             zone: &self.member.zone,
             state: self.state(),
+            condition: self.condition(),
             membership: self.member.state.to_string(),
             weight: self.member.weight,
             incarnation: self.member.incarnation,
             ownership: self.ownership,
             ?reason: self.reason.as_ref(),
+            // failed links; peers that are themselves down or isolated are not listed
+            ?cannot_reach: (!cannot_reach.is_empty()).then_some(cannot_reach),
             ?warnings: (!warnings.is_empty()).then_some(warnings),
             ?status: self.status.as_ref().map(status_document),
         }
     }
+}
+
+/// Describes a failed status request without naming the node, which the report already does.
+fn unreachable_reason(error: &RequestError) -> String {
+    match error {
+        RequestError::Unreachable { tried } if tried.len() == 1 => {
+            match tried[0].1.trim_start_matches("not connected: ") {
+                // The first connection attempt has outlasted the timeout.
+                "not connected yet" => "no response".into(),
+                reason => reason.into(),
+            }
+        }
+        RequestError::TimedOut { ms, .. } => format!("no response within {ms} ms"),
+        RequestError::Lost { reason, .. } => format!("connection lost: {reason}"),
+        other => other.to_string(),
+    }
+}
+
+/// Fetches the replication factors of all buckets from a serving node. Returns an empty set if
+/// that fails, in which case the availability covers only the default bucket's replication factor.
+async fn replication_factors(
+    client: &Client,
+    responses: &[Result<NodeStatus, String>],
+    timeout: Duration,
+) -> BTreeSet<u8> {
+    let serving = responses.iter().flatten().filter(|status| status.starting_reason.is_empty());
+    // The best-connected node is the most likely to know about recently created buckets.
+    let source = serving.max_by_key(|status| status.peers.iter().filter(|peer| peer.up).count());
+    let Some(source) = source else { return BTreeSet::new() };
+    let Ok(registry) = client.buckets(Some(NodeId(source.node)), timeout).await else {
+        return BTreeSet::new();
+    };
+    let active = registry.entries().filter(|(_, entry)| !entry.dropped);
+    active.map(|(_, entry)| entry.definition.n).collect()
+}
+
+/// Derives the health of each member and the availability of the data from the status responses,
+/// which are in the order of the view's members.
+fn diagnose(
+    view: &View,
+    responses: Vec<Result<NodeStatus, String>>,
+    bucket_ns: &BTreeSet<u8>,
+) -> (Vec<MemberReport>, Availability) {
+    let links = Connectivity::new(responses.iter().flatten());
+    let statuses = responses.iter().flatten().map(|status| (NodeId(status.node), status));
+    let availability = Availability::new(view, bucket_ns, &statuses.collect(), &links);
+    let owned = ownership(view);
+    let reports = view.members().iter().zip(responses).map(|(member, response)| {
+        let is_isolated = links.is_isolated(member.id);
+        let (reason, status) = match response {
+            Ok(status) => (health_problems(&status, is_isolated), Some(status)),
+            Err(reason) => (Some(reason), None),
+        };
+        MemberReport {
+            member: member.clone(),
+            ownership: owned.get(&member.id).copied().unwrap_or_default(),
+            reason,
+            is_isolated,
+            cannot_reach: links.cannot_reach(member.id),
+            status,
+        }
+    });
+    (reports.collect(), availability)
+}
+
+/// Returns true if the node's responses do not count towards the quorum of some keys.
+fn is_recovering(status: &NodeStatus) -> bool {
+    !status.unconfirmed.is_empty()
+        || !status.waits_for.is_empty()
+        || status.unverified_partitions > 0
+        || status.unverified_keys > 0
+        || status.quarantined_ranges > 0
 }
 
 /// Computes the ownership of each node that owns partitions or is about to.
@@ -185,10 +299,13 @@ fn ownership(view: &View) -> BTreeMap<NodeId, Ownership> {
 }
 
 /// Describes the health problems in a node's status, if there are any.
-fn health_problems(status: &NodeStatus) -> Option<String> {
+fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
     let mut problems = Vec::new();
     if !status.starting_reason.is_empty() {
         problems.push(format!("starting: {}", status.starting_reason));
+    }
+    if is_isolated {
+        problems.push("isolated: responds to clients but is not connected to any peer".into());
     }
     let names = |nodes| node_names(nodes).unwrap_or_default().join(", ");
     if status.starting_reason.is_empty() && !status.unconfirmed.is_empty() {
@@ -197,9 +314,9 @@ fn health_problems(status: &NodeStatus) -> Option<String> {
     if !status.waits_for.is_empty() {
         let missing = names(&status.waits_for);
         problems.push(format!(
-            "recovering: waiting for {missing} before joining strong and strict quorums \
-                 (start {missing}, or run `atoll repair run --accept-loss` and, if the loss is \
-                 permanent, `atoll cluster leave --dead`)"
+            "recovering: waiting for {missing} before joining strong and strict quorums (start \
+             {missing}, or run `atoll repair run --accept-loss` and, if the loss is permanent, \
+             `atoll cluster leave --dead`)"
         ));
     }
     if status.unverified_partitions > 0 {
@@ -220,15 +337,6 @@ fn health_problems(status: &NodeStatus) -> Option<String> {
     if !status.clock_problem.is_empty() {
         problems.push(format!("rejecting time-dependent writes: {}", status.clock_problem));
     }
-    let unreachable: Vec<String> = status
-        .peers
-        .iter()
-        .filter(|peer| !peer.up)
-        .map(|peer| NodeId(peer.node).to_string())
-        .collect();
-    if !unreachable.is_empty() {
-        problems.push(format!("cannot reach {}", unreachable.join(", ")));
-    }
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 
@@ -244,6 +352,7 @@ fn node_names(nodes: &[u32]) -> Option<Vec<String>> {
 }
 
 fn status_document(status: &NodeStatus) -> impl Serialize {
+    let expiry = CertificateExpiry::from_node_status(status.certificate_expires_ms);
     object! {
         version: &status.version,
         incarnation: status.incarnation,
@@ -261,7 +370,7 @@ fn status_document(status: &NodeStatus) -> impl Serialize {
         // reason why the node rejects time-dependent writes
         ?clock_problem: unless_empty(&status.clock_problem),
         certificate_expires_ms: status.certificate_expires_ms,
-        ?certificate_expires: CertificateExpiry::from_node_status(status.certificate_expires_ms).map(|it| it.date()),
+        ?certificate_expires: expiry.map(|expiry| expiry.date()),
         ?certificate_problem: unless_empty(&status.certificate_problem),
         durable_sequence: status.durable_sequence,
         // the condition that the node is waiting for before it serves requests

@@ -1,0 +1,264 @@
+use atoll_ring::{ClusterId, MemberState, Partitions};
+use atoll_wire::PeerStatus;
+use serde_json::{Value, json};
+
+use super::*;
+
+const TWO_OF_THREE: &str = "All data is available: every partition has at least 2 of 3 replicas up";
+
+/// The status responses of a cluster with 64 partitions and three replicas.
+struct TestCluster {
+    view: View,
+    responses: Vec<Result<NodeStatus, String>>,
+    bucket_ns: BTreeSet<u8>,
+}
+
+impl TestCluster {
+    fn new(size: u32) -> TestCluster {
+        let member = |id| Member {
+            id: NodeId(id),
+            incarnation: 0,
+            address: ([127, 0, 0, 1], 7400 + u16::try_from(id).unwrap()).into(),
+            zone: "z1".into(),
+            weight: 1,
+            state: MemberState::Active,
+        };
+        let members = (1..=size).map(member).collect();
+        let partitions = Partitions::new(64).unwrap();
+        let (view, _) = View::create(ClusterId([1; 16]), partitions, 3, members).unwrap();
+        let peer = |node| PeerStatus {
+            node,
+            up: true,
+            round_trip_micros: 200,
+            hints: 0,
+            reason: String::new(),
+        };
+        let status = |node| {
+            let peers = (1..=size).filter(|other| *other != node).map(peer).collect();
+            Ok(NodeStatus { node, peers, ..NodeStatus::default() })
+        };
+        TestCluster { view, responses: (1..=size).map(status).collect(), bucket_ns: [3].into() }
+    }
+
+    fn status(&mut self, node: u32) -> &mut NodeStatus {
+        self.responses[node as usize - 1].as_mut().unwrap()
+    }
+
+    /// Makes the pings from each node in `from` to each node in `to` fail.
+    fn fail_pings(&mut self, from: &[u32], to: &[u32]) {
+        for status in self.responses.iter_mut().flatten().filter(|it| from.contains(&it.node)) {
+            for peer in status.peers.iter_mut().filter(|peer| to.contains(&peer.node)) {
+                peer.up = false;
+            }
+        }
+    }
+
+    fn cut(&mut self, left: &[u32], right: &[u32]) {
+        self.fail_pings(left, right);
+        self.fail_pings(right, left);
+    }
+
+    fn kill(&mut self, node: u32) {
+        self.fail_pings(&[1, 2, 3, 4, 5], &[node]);
+        self.responses[node as usize - 1] = Err("no response".into());
+    }
+
+    /// Counts the partitions whose first `n` owners include exactly `count` of `nodes`.
+    fn partitions_with(&self, n: u8, count: usize, nodes: &[u32]) -> usize {
+        let matches = |partition: &_| {
+            let owners = self.view.owners(*partition).first(n).all();
+            owners.iter().filter(|owner| nodes.contains(&owner.0)).count() == count
+        };
+        self.view.partitions().all().filter(matches).count()
+    }
+
+    fn document(&self) -> Value {
+        let (nodes, availability) = diagnose(&self.view, self.responses.clone(), &self.bucket_ns);
+        let status = ClusterStatus {
+            view: Arc::new(self.view.clone()),
+            nodes,
+            availability,
+            frozen: None,
+            moves: MovesDocument::from_reports(&self.view, &BTreeMap::new()),
+            leader: None,
+            voters_reachable: None,
+            voters_wait: None,
+        };
+        json!(status.document(None))
+    }
+
+    /// Checks the nodes that are marked, the failed links and the availability.
+    #[track_caller]
+    fn assert(&self, expected_findings: &[&str], available: bool, summary: &str) {
+        let document = self.document();
+        let mut findings = Vec::new();
+        for node in document["nodes"].as_array().unwrap() {
+            let name = node["node"].as_str().unwrap();
+            let condition = node["condition"].as_str().unwrap();
+            assert_eq!(condition == "healthy", node["reason"].is_null(), "{node}");
+            if condition != "healthy" {
+                findings.push(format!("{name} {condition}"));
+            }
+            for peer in node["cannot_reach"].as_array().into_iter().flatten() {
+                findings.push(format!("{name} -> {}", peer.as_str().unwrap()));
+            }
+        }
+        assert_eq!(findings, expected_findings);
+        assert_eq!(document["healthy"], findings.is_empty());
+        assert_eq!(document["availability"]["summary"], summary);
+        assert_eq!(document["availability"]["available"], available);
+    }
+}
+
+#[test]
+fn healthy_cluster_has_all_replicas_up() {
+    let summary = "All data is available: every partition has all its replicas up";
+    TestCluster::new(3).assert(&[], true, summary);
+}
+
+#[test]
+fn one_node_down_marks_only_that_node() {
+    let mut cluster = TestCluster::new(5);
+    cluster.kill(2);
+    cluster.assert(&["n2 unreachable"], true, TWO_OF_THREE);
+}
+
+#[test]
+fn unreachable_reason_does_not_repeat_the_node_name() {
+    let node = || "n2".to_owned();
+    let errors = [
+        RequestError::Unreachable {
+            tried: vec![(node(), "not connected: not connected yet".into())],
+        },
+        RequestError::TimedOut { node: node(), ms: 1000 },
+        RequestError::Lost { node: node(), reason: "reset".into() },
+    ];
+    let expected = ["no response", "no response within 1000 ms", "connection lost: reset"];
+    assert_eq!(errors.map(|error| unreachable_reason(&error)), expected);
+}
+
+#[test]
+fn two_nodes_down_leave_their_common_partitions_without_quorum() {
+    let mut cluster = TestCluster::new(5);
+    cluster.kill(2);
+    cluster.kill(4);
+    let count = cluster.partitions_with(3, 2, &[2, 4]);
+    let summary = format!("{count} of 64 partitions have no quorum");
+    cluster.assert(&["n2 unreachable", "n4 unreachable"], false, &summary);
+}
+
+#[test]
+fn three_nodes_down_leave_partitions_without_replica() {
+    let mut cluster = TestCluster::new(4);
+    (1..=3).for_each(|node| cluster.kill(node));
+    let count = cluster.partitions_with(3, 0, &[4]);
+    let summary =
+        format!("{count} of 64 partitions have no replica up, {} more have no quorum", 64 - count);
+    cluster.assert(&["n1 unreachable", "n2 unreachable", "n3 unreachable"], false, &summary);
+}
+
+#[test]
+fn availability_is_unknown_if_no_node_responds() {
+    let mut cluster = TestCluster::new(3);
+    (1..=3).for_each(|node| cluster.kill(node));
+    let marked = ["n1 unreachable", "n2 unreachable", "n3 unreachable"];
+    cluster.assert(&marked, false, "Availability is unknown: no node responds");
+}
+
+#[test]
+fn isolated_node_is_marked_instead_of_its_peers() {
+    let mut cluster = TestCluster::new(3);
+    cluster.fail_pings(&[1, 3], &[2]);
+    cluster.assert(&["n2 isolated"], true, TWO_OF_THREE);
+    cluster.fail_pings(&[2], &[1, 3]);
+    cluster.assert(&["n2 isolated"], true, TWO_OF_THREE);
+}
+
+#[test]
+fn failed_link_is_reported_without_marking_a_node() {
+    let mut cluster = TestCluster::new(3);
+    cluster.fail_pings(&[1], &[3]);
+    let summary = "All data is available: every partition has all its replicas up";
+    cluster.assert(&["n1 -> n3"], true, summary);
+    cluster.fail_pings(&[3], &[1]);
+    cluster.assert(&["n1 -> n3", "n3 -> n1"], true, summary);
+}
+
+#[test]
+fn cut_between_the_last_two_nodes_is_a_link_failure_and_loses_the_quorum() {
+    let mut cluster = TestCluster::new(3);
+    cluster.kill(2);
+    cluster.cut(&[1], &[3]);
+    let findings = ["n1 -> n3", "n2 unreachable", "n3 -> n1"];
+    cluster.assert(&findings, false, "64 of 64 partitions have no quorum");
+}
+
+#[test]
+fn network_partition_leaves_a_quorum_on_one_side() {
+    let mut cluster = TestCluster::new(4);
+    cluster.cut(&[1, 2], &[3, 4]);
+    let links = [
+        "n1 -> n3", "n1 -> n4", "n2 -> n3", "n2 -> n4", "n3 -> n1", "n3 -> n2", "n4 -> n1",
+        "n4 -> n2",
+    ];
+    cluster.assert(&links, true, TWO_OF_THREE);
+}
+
+#[test]
+fn starting_node_is_marked_alone_and_is_not_up() {
+    let mut cluster = TestCluster::new(3);
+    cluster.status(2).starting_reason = "replaying the write-ahead log".into();
+    cluster.cut(&[2], &[1, 3]);
+    cluster.assert(&["n2 starting"], true, TWO_OF_THREE);
+}
+
+#[test]
+fn quorum_that_needs_a_recovering_node_is_uncertain() {
+    let mut cluster = TestCluster::new(3);
+    cluster.status(2).unverified_partitions = 5;
+    let summary = "All data is available: every partition has all its replicas up";
+    cluster.assert(&["n2 recovering"], true, summary);
+    cluster.kill(3);
+    let summary = "64 of 64 partitions may have no quorum until recovery ends";
+    cluster.assert(&["n2 recovering", "n3 unreachable"], false, summary);
+}
+
+#[test]
+fn read_only_majority_has_no_write_quorum() {
+    let mut cluster = TestCluster::new(3);
+    for node in [1, 2] {
+        cluster.status(node).read_only = "the disk is full".into();
+    }
+    let summary = "64 of 64 partitions have no quorum for writes";
+    cluster.assert(&["n1 degraded", "n2 degraded"], false, summary);
+}
+
+#[test]
+fn buckets_with_fewer_replicas_are_counted_separately() {
+    let mut cluster = TestCluster::new(3);
+    cluster.bucket_ns = [1, 2, 3].into();
+    cluster.kill(2);
+    let summary = format!(
+        "{} of 64 partitions have no replica up in buckets with N = 1; {} of 64 partitions have \
+         no quorum in buckets with N = 2; all other buckets are available",
+        cluster.partitions_with(1, 1, &[2]),
+        cluster.partitions_with(2, 1, &[2]),
+    );
+    cluster.assert(&["n2 unreachable"], false, &summary);
+}
+
+#[test]
+fn isolated_node_still_serves_buckets_with_one_replica() {
+    let mut cluster = TestCluster::new(3);
+    cluster.bucket_ns = [1, 3].into();
+    cluster.cut(&[2], &[1, 3]);
+    cluster.assert(&["n2 isolated"], true, &format!("{TWO_OF_THREE}, or 1 of 1 with N = 1"));
+}
+
+#[test]
+fn bucket_with_more_replicas_than_owners_uses_all_owners() {
+    let mut cluster = TestCluster::new(3);
+    cluster.bucket_ns = [3, 5].into();
+    cluster.kill(2);
+    cluster.assert(&["n2 unreachable"], true, TWO_OF_THREE);
+}
