@@ -1,53 +1,83 @@
-// The documents of /v1, and the live state of the cluster for all pages.
+// Client for the gateway's HTTP API, and the status feed that all pages share.
 
-/** Asks, and gives back a document; a problem is thrown. */
-export async function ask(path, { method = "GET", body, headers } = {}) {
+/** Sends a request and returns the JSON response. Throws the problem document on failure. */
+export async function fetchJson(url, { method = "GET", body, headers } = {}) {
   let response;
   try {
-    response = await fetch(path, { method, body, headers: { accept: "application/json", ...headers } });
+    response = await fetch(url, {
+      method,
+      body,
+      headers: { accept: "application/json", ...headers },
+    });
   } catch {
-    throw { title: "the door does not answer", detail: "`atoll serve` has ended, or cannot be reached." };
+    throw { title: "gateway unreachable", detail: "Check that `atoll serve` is running." };
   }
   const text = await response.text();
-  const found = text.startsWith("{") ? JSON.parse(text) : {};
-  if (response.ok || response.status === 300) return found;
-  throw { title: response.statusText, detail: text, ...found };
+  const json = text.startsWith("{") ? JSON.parse(text) : {};
+  // Status 300 is a successful read that returned siblings.
+  if (response.ok || response.status === 300) return json;
+  throw { title: response.statusText, detail: text, ...json };
 }
 
-/** The path of a key with these choices; those that are null or false are left out. */
-export const path = (bucket, key, choices) =>
-  `/v1/buckets/${[bucket, "keys", key].map(encodeURIComponent).join("/")}${query(choices)}`;
+/** Joins URL path segments and escapes each of them. */
+export const joinPath = (...segments) => segments.map(encodeURIComponent).join("/");
 
-/** What would happen to a request about a key. */
-export const explain = (bucket, key, choices) =>
-  ask(`/v1/explain/${[bucket, key].map(encodeURIComponent).join("/")}${query(choices)}`);
+/** Returns the URL of a key with the given request options. */
+export const keyUrl = (bucket, key, options) =>
+  `/v1/buckets/${joinPath(bucket, "keys", key)}${queryString(options)}`;
 
-/** `?r=1&strict`, or nothing. */
-export function query(choices = {}) {
-  const said = Object.entries(choices).filter(([, value]) => value != null && value !== false);
-  const all = said.map(([name, value]) => (value === true ? name : `${name}=${encodeURIComponent(value)}`));
-  return all.length ? `?${all.join("&")}` : "";
+/** Fetches the routing and the guarantees of a request for a key. */
+export const explain = (bucket, key, options) =>
+  fetchJson(`/v1/explain/${joinPath(bucket, key)}${queryString(options)}`);
+
+/** Formats options as `?r=1&strict`. Options that are null or false are omitted. */
+export function queryString(options = {}) {
+  const parameters = Object.entries(options)
+    .filter(([, value]) => value != null && value !== false)
+    .map(([name, value]) => (value === true ? name : `${name}=${encodeURIComponent(value)}`));
+  return parameters.length ? `?${parameters.join("&")}` : "";
 }
+
+/** The time without an event after which the gateway counts as unreachable. */
+const FEED_TIMEOUT_MS = 10_000;
 
 /**
- * What the door tells once a second: `status` and `moves` as /v1 has them, and in `cut` the nodes that are cut off on purpose, with the
- * seconds left; null if the nodes allow no faults. Listeners hear the last at once.
+ * The events that the gateway sends once per second. `status` and `moves` are the documents of /v1.
+ * `cut` maps each node that is isolated by fault injection to the remaining seconds, and is null if
+ * fault injection is disabled. If the connection fails, the last event is repeated with
+ * `isDisconnected` set.
  */
-export const live = {
+export const statusFeed = {
   last: null,
   listeners: new Set(),
-  listen(listener) {
+
+  /** Calls `listener` with the latest and all future events. Returns a function to unsubscribe. */
+  subscribe(listener) {
     this.listeners.add(listener);
     if (this.last) listener(this.last);
     return () => this.listeners.delete(listener);
   },
+
   start() {
-    const events = new EventSource("/ui/events");
-    const tell = (news) => {
-      this.last = news;
-      this.listeners.forEach((listener) => listener(news));
+    const publish = (event) => {
+      this.last = event;
+      this.listeners.forEach((listener) => listener(event));
     };
-    events.onmessage = (event) => tell(JSON.parse(event.data));
-    events.onerror = () => tell({ status: { nodes: [] }, moves: null, cut: null, ...this.last, isLost: true });
+    const onDisconnect = () =>
+      publish({
+        status: { nodes: [] },
+        moves: null,
+        cut: null,
+        ...this.last,
+        isDisconnected: true,
+      });
+    let timeout = setTimeout(onDisconnect, FEED_TIMEOUT_MS);
+    const source = new EventSource("/ui/events");
+    source.onerror = onDisconnect;
+    source.onmessage = (message) => {
+      clearTimeout(timeout);
+      timeout = setTimeout(onDisconnect, FEED_TIMEOUT_MS);
+      publish(JSON.parse(message.data));
+    };
   },
 };

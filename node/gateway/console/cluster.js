@@ -1,230 +1,262 @@
-// Cluster: whether all is well, and if not, why. Then the nodes, who hears whom, and what goes on by itself.
+// The Cluster page: health, data availability, node statistics, links and background activity.
 
-import { live } from "./api.js";
-import { change, html, list, ms, say, svg } from "./dom.js";
+import { statusFeed } from "./api.js";
+import { html, scrollRegion, setAttributes, setChildren, setText, svg } from "./dom.js";
+import {
+  formatAge,
+  formatBytes,
+  formatCount,
+  formatDuration,
+  formatLatency,
+  formatList,
+  formatNumber,
+} from "./format.js";
 
-/** Requests per second of each node, the last minute: kept while other pages are open. */
-const past = new Map();
-const SECONDS = 60;
-live.listen(({ status, isLost }) => {
-  if (isLost) return;
-  for (const { node, status: now } of status.nodes) {
-    const one = past.get(node) ?? { rates: [] };
-    const sum = now && now.reads + now.writes;
-    const at = performance.now();
-    if (now && one.sum <= sum && at > one.at) one.rates.push(((sum - one.sum) * 1000) / (at - one.at));
-    one.rates.splice(0, one.rates.length - SECONDS);
-    past.set(node, Object.assign(one, { sum, at }));
+const COLUMNS = [
+  "Node",
+  "Requests",
+  "Read latency",
+  "Write latency",
+  "Keys",
+  "Disk used",
+  "Disk free",
+  "Memory",
+  "Uptime",
+];
+const SLOW_LINK_MS = 20;
+const HISTORY_SAMPLES = 60;
+
+/** The recent request rates of each node. They are recorded while other pages are open, too. */
+const rateHistory = new Map();
+
+statusFeed.subscribe(({ status: { nodes }, isDisconnected }) => {
+  if (isDisconnected) return;
+  for (const { node, status } of nodes) {
+    const previous = rateHistory.get(node) ?? { rates: [] };
+    const { rates } = previous;
+    const total = status && status.reads + status.writes;
+    const time = performance.now();
+    if (status && previous.total <= total && time > previous.time) {
+      rates.push(((total - previous.total) * 1000) / (time - previous.time));
+    }
+    rateHistory.set(node, { rates: rates.slice(-HISTORY_SAMPLES), total, time });
   }
 });
 
-export function cluster(root) {
+/** Returns the label and the severity of the cluster's overall state. */
+export function overallHealth({ status, isDisconnected }) {
+  if (isDisconnected) return { label: "Gateway unreachable", severity: "error" };
+  if (status.healthy) return { label: "Healthy", severity: "ok" };
+  if (status.availability.available) return { label: "Degraded", severity: "warning" };
+  if (status.nodes.every(({ state }) => state !== "up")) {
+    return { label: "Cluster unreachable", severity: "error" };
+  }
+  return { label: "Availability reduced", severity: "error" };
+}
+
+export function clusterPage(root) {
   const title = html("h1");
-  const reasons = html("div", { class: "reasons", role: "status" });
-  const nodes = html("tbody");
-  const heading = (name, ...rest) => html("th", { scope: "col", class: rest[0] }, name);
-  const hearing = html("table", { class: "hearing" });
-  const work = html("dl", { class: "promises" });
-  root.append(
-    html("section", { class: "verdict" }, title, reasons),
-    html(
-      "div",
-      { class: "scroll", tabindex: 0, role: "region", "aria-label": "Nodes" },
-      html(
-        "table",
-        { class: "nodes-table" },
-        html(
-          "thead",
-          html(
-            "tr",
-            heading("Node"),
-            heading("Requests"),
-            heading("Read p99"),
-            heading("Write p99"),
-            heading("Keys"),
-            heading("Disk"),
-            heading("Free"),
-            heading("Memory"),
-            heading("Running for"),
-          ),
-        ),
-        nodes,
-      ),
-    ),
+  const availability = html("p", { class: "availability" });
+  const problems = html("div", { class: "problems" });
+  const nodeRows = html("tbody");
+  const links = html("table", { class: "link-matrix" });
+  const activity = html("dl", { class: "properties" });
+  const header = html(
+    "tr",
+    COLUMNS.map((name) => html("th", { scope: "col" }, name)),
+  );
+  const details = html(
+    "div",
+    scrollRegion("Nodes", html("table", { class: "node-table" }, html("thead", header), nodeRows)),
     html(
       "section",
-      { class: "pair" },
+      { class: "two-columns" },
       html(
         "div",
-        html("h2", "Who hears whom"),
-        html("p", { class: "faint" }, "Round trips in milliseconds, as the node on the left measures them."),
-        html("div", { class: "scroll", tabindex: 0, role: "region", "aria-label": "Who hears whom" }, hearing),
+        html("h2", "Network"),
+        html(
+          "p",
+          { class: "muted" },
+          "Round-trip time in milliseconds, measured by the node on the left.",
+        ),
+        scrollRegion("Network", links),
       ),
-      html("div", html("h2", "What goes on by itself"), work),
+      html("div", html("h2", "Background activity"), activity),
     ),
   );
-  return live.listen(({ status, moves, isLost }) => {
-    verdict(title, reasons, status, isLost);
-    nodes.replaceChildren(...status.nodes.map(row));
-    hearing.replaceChildren(...matrix(status.nodes));
-    const says = underWay(status.nodes, moves);
-    if (work.textContent !== says.flat().join(""))
-      work.replaceChildren(
-        ...says.flatMap(([what, ...text]) => [
-          html("dt", what),
-          html(
-            "dd",
-            text.map((line) => html("p", line)),
-          ),
-        ]),
-      );
+  root.append(html("section", { role: "status" }, title, availability, problems), details);
+
+  return statusFeed.subscribe((event) => {
+    const { status, moves, isDisconnected } = event;
+    const { label, severity } = overallHealth(event);
+    setText(title, label);
+    setAttributes(title, { class: severity });
+    setText(
+      availability,
+      isDisconnected
+        ? "Availability is unknown. The last known state is shown until the gateway is back."
+        : `${status.availability.summary}.`,
+    );
+    setChildren(problems, isDisconnected ? [] : problemLines(status));
+    setAttributes(details, { class: isDisconnected ? "outdated" : null });
+    nodeRows.replaceChildren(...status.nodes.map(nodeRow));
+    links.replaceChildren(...linkMatrix(status.nodes));
+    setChildren(activity, backgroundActivity(status.nodes, moves));
   });
 }
 
-function verdict(title, place, { nodes, healthy, frozen, warning }, isLost) {
-  const reasons = nodes.flatMap(({ node, reason, warnings = [] }) =>
-    [reason, ...warnings].filter(Boolean).map((text) => [node, text]),
-  );
-  [frozen, warning].filter(Boolean).forEach((text) => reasons.push(["", text]));
-  say(title, isLost ? "The door does not answer" : healthy ? "All is well" : "Not all is well");
-  change(title, { class: isLost ? "bad" : healthy ? "good" : "stale" });
-  if (isLost)
-    reasons.splice(0, reasons.length, [
-      "",
-      "What is below was so a moment ago. This page goes on by itself when the door is back.",
-    ]);
-  if (!reasons.length) reasons.push(["", `${nodes.length} nodes answer, serve, and hear each other.`]);
-  const who = Map.groupBy(reasons, ([, text]) => text);
-  const lines = [...who].map(([text, all]) => [all.map(([node]) => node).join(", "), text]);
-  if (place.textContent !== lines.flat().join(""))
-    place.replaceChildren(...lines.map(([names, text]) => html("p", names && html("b", names), text)));
+/** Returns one paragraph per problem. Nodes that have the same problem share a paragraph. */
+function problemLines({ nodes, frozen, warning }) {
+  const nodeProblems = nodes.flatMap(({ node, state, reason, warnings = [] }) => {
+    const texts = [state === "up" ? reason : `${state}: ${reason}`, ...warnings];
+    return texts.filter(Boolean).map((text) => ({ node, text }));
+  });
+  const lines = [...Map.groupBy(nodeProblems, ({ text }) => text)].map(([text, group]) => [
+    group.map(({ node }) => node).join(", "),
+    text,
+  ]);
+  // Nodes on the same side of a network partition cannot reach the same peers.
+  const withFailedLinks = nodes.filter((node) => node.cannot_reach);
+  for (const [peers, group] of Map.groupBy(withFailedLinks, (node) =>
+    formatList(node.cannot_reach),
+  )) {
+    lines.push(["Link down", `${formatList(group.map(({ node }) => node))} cannot reach ${peers}`]);
+  }
+  lines.push(...[frozen, warning].filter(Boolean).map((text) => ["Warning", text]));
+  return lines.map(([subject, text]) => html("p", html("b", subject), " ", text));
 }
 
-function row({ node, zone, state, reason, status }) {
-  const cell = (text) => html("td", text);
+function nodeRow({ node, zone, condition, reason, status }) {
+  const severity = { healthy: "ok", unreachable: "error" }[condition] ?? "warning";
   const name = html(
     "th",
     { scope: "row" },
-    html("i", { class: `light ${state !== "up" ? "bad" : reason ? "stale" : "good"}` }),
+    html("i", { class: `indicator ${severity}` }),
     node,
-    html("span", state === "up" ? zone : state),
+    html("span", condition === "healthy" ? zone : condition),
   );
-  if (!status) return html("tr", name, html("td", { colspan: 8, class: "faint" }, reason));
-  const rates = past.get(node)?.rates ?? [];
+  if (!status) {
+    return html("tr", name, html("td", { colspan: COLUMNS.length - 1, class: "muted" }, reason));
+  }
+  const rates = rateHistory.get(node)?.rates ?? [];
+  const rate = rates.length ? `${formatNumber(Math.round(rates.at(-1)))}/s` : "";
+  const cells = [
+    [sparkline(rates), html("span", { class: "rate" }, rate)],
+    status.read_ms ? formatLatency(status.read_ms) : "–",
+    status.write_ms ? formatLatency(status.write_ms) : "–",
+    formatNumber(status.keys),
+    formatBytes(status.disk_bytes),
+    formatBytes(status.free_bytes),
+    formatBytes(status.resident_bytes),
+    formatDuration(status.uptime_ms / 1000),
+  ];
   return html(
     "tr",
     name,
-    html(
-      "td",
-      spark(rates),
-      html("span", { class: "rate" }, rates.length ? `${Math.round(rates.at(-1)).toLocaleString("en")}/s` : ""),
-    ),
-    cell(status.read_ms ? ms(status.read_ms.p99) : "–"),
-    cell(status.write_ms ? ms(status.write_ms.p99) : "–"),
-    cell(status.keys.toLocaleString("en")),
-    cell(bytes(status.disk_bytes)),
-    cell(bytes(status.free_bytes)),
-    cell(bytes(status.resident_bytes)),
-    cell(time(status.uptime_ms / 1000)),
+    cells.map((content) => html("td", content)),
   );
 }
 
-/** The last minute as a line; its height is that of the busiest second of any node. */
-function spark(rates) {
-  const most = Math.max(1, ...[...past.values()].flatMap((one) => one.rates));
-  const points = rates.map(
-    (rate, index) => `${((SECONDS - rates.length + index) * 84) / (SECONDS - 1)} ${20 - (rate / most) * 18}`,
-  );
+/** Draws a node's request rates. All nodes use the same vertical scale. */
+function sparkline(rates) {
+  const [width, height] = [64, 21];
+  const max = Math.max(1, ...[...rateHistory.values()].flatMap((history) => history.rates));
+  const points = rates.map((rate, index) => {
+    const x = ((HISTORY_SAMPLES - rates.length + index) * width) / (HISTORY_SAMPLES - 1);
+    return `${x} ${height - 1 - (rate / max) * (height - 3)}`;
+  });
   return svg(
     "svg",
-    { class: "spark", viewBox: "0 0 84 21", width: 84, height: 21, "aria-hidden": "true" },
+    { class: "sparkline", viewBox: `0 0 ${width} ${height}`, width, height, "aria-hidden": "true" },
     points.length > 1 && svg("path", { d: `M${points.join("L")}` }),
   );
 }
 
-function matrix(nodes) {
-  const head = html(
+function linkMatrix(nodes) {
+  const header = html(
     "tr",
     html("td"),
     nodes.map(({ node }) => html("th", { scope: "col" }, node)),
   );
-  return [
-    head,
-    ...nodes.map(({ node, status }) => {
-      const hears = ({ node: other }) => {
-        if (other === node) return html("td", { class: "self" });
-        const peer = status?.peers.find((peer) => peer.node === other);
-        if (!peer) return html("td", { class: "unsaid" }, "?");
-        if (!peer.up)
-          return html("td", { class: "not", title: `${node} does not hear ${other}: ${peer.reason ?? ""}` }, "cut");
-        return html(
-          "td",
-          { class: peer.round_trip_ms < 20 ? "well" : "slow" },
-          peer.round_trip_ms.toFixed(peer.round_trip_ms < 10 ? 1 : 0),
-        );
-      };
-      return html("tr", html("th", { scope: "row" }, node), nodes.map(hears));
-    }),
-  ];
+  const row = (from) =>
+    html(
+      "tr",
+      html("th", { scope: "row" }, from.node),
+      nodes.map((to) => linkCell(from, to)),
+    );
+  return [header, ...nodes.map(row)];
 }
 
-/** What repairs itself and what moves, in sentences. */
-function underWay(nodes, moves) {
-  const all = nodes.filter(({ status }) => status).map(({ node, status }) => ({ node, ...status }));
-  const sum = (name) => all.reduce((sum, status) => sum + (status[name] ?? 0), 0).toLocaleString("en");
-  const waiting = all.flatMap(({ node, peers }) =>
-    peers
-      .filter(({ hints }) => hints)
-      .map((peer) => `${peer.hints.toLocaleString("en")} for ${peer.node}, kept by ${node}.`),
+function linkCell(from, to) {
+  if (from === to) return html("td");
+  // The state of a link is unknown while a node at either end is not serving.
+  const absent = [from, to].find(({ condition }) =>
+    ["unreachable", "starting"].includes(condition),
   );
-  const ages = all.map((status) => status.compared_ms_ago);
-  const compared = ages.includes(undefined)
-    ? "Not all copies have been compared since the nodes started."
-    : `All copies were equal ${ago(Math.max(...ages) / 1000)}.`;
-  return [
-    ["Hints", ...(waiting.length ? waiting : ["None waits: every owner has what was written."])],
-    ["Repair", compared, `Keys mended since the start: ${sum("repaired")} by reads, ${sum("exchanged")} by comparing.`],
-    ["Moves", ...moving(moves)],
-  ];
+  const peer = from.status?.peers.find(({ node }) => node === to.node);
+  if (absent || !peer) {
+    const title = absent && `${absent.node} is ${absent.condition}`;
+    return html("td", { class: "unknown", title }, "–");
+  }
+  if (!peer.up) {
+    const title = `${from.node} cannot reach ${to.node}: ${peer.reason ?? "no response"}`;
+    return html("td", { class: "down", title }, "down");
+  }
+  const ms = peer.round_trip_ms;
+  return html("td", { class: ms < SLOW_LINK_MS ? "fast" : "slow" }, ms.toFixed(ms < 10 ? 1 : 0));
 }
 
-/** When what moves was first seen, to know how fast it goes. */
-let began = null;
-
-function moving(moves) {
-  const under = moves?.moving ?? [];
-  const left = under.length + (moves?.waiting.length ?? 0);
-  if (!left) return ((began = null), ["No partition moves."]);
-  const keys = under.reduce((sum, move) => sum + move.keys, 0);
-  const all = under.reduce((sum, move) => sum + Math.max(move.keys, move.keys_estimated), 0);
-  // a partition that is done counts whole, one that is copied by its keys
-  const done = all ? (keys / all) * under.length : 0;
-  began ??= { at: performance.now(), left: left - done };
-  const gone = began.left - (left - done);
-  const seconds = ((performance.now() - began.at) / 1000 / gone) * (left - done);
-  const stuck = [...new Set(under.flatMap((move) => move.waits_for))];
-  return [
-    `${left} ${left === 1 ? "partition moves" : "partitions move"}${gone > 0 && seconds > 1 ? `, about ${time(seconds)} left` : ""}.`,
-    ...(stuck.length ? [`Waiting for ${list(stuck)}.`] : []),
-  ];
+/** Returns the terms and descriptions for hinted handoff, repair and rebalancing. */
+function backgroundActivity(nodes, moves) {
+  const responding = nodes.filter(({ status }) => status);
+  if (!responding.length) return [];
+  const total = (field) =>
+    formatNumber(responding.reduce((sum, { status }) => sum + status[field], 0));
+  const hints = responding.flatMap(({ node, status }) =>
+    status.peers
+      .filter((peer) => peer.hints)
+      .map((peer) => `${node} stores ${formatCount(peer.hints, "hint")} for ${peer.node}.`),
+  );
+  const ages = responding.map(({ status }) => status.compared_ms_ago);
+  const antiEntropy = ages.includes(undefined)
+    ? "Some replicas have not been compared since startup."
+    : `All replicas were last in sync ${formatAge(Math.max(...ages) / 1000)}.`;
+  const repaired =
+    `Keys repaired since startup: ${total("repaired")} by read repair, ` +
+    `${total("exchanged")} by anti-entropy.`;
+  return Object.entries({
+    Hints: hints.length ? hints : ["No hints are pending."],
+    Repair: [antiEntropy, repaired],
+    Rebalancing: rebalancing(moves),
+  }).flatMap(([term, lines]) => [
+    html("dt", term),
+    html(
+      "dd",
+      lines.map((line) => html("p", line)),
+    ),
+  ]);
 }
 
-function bytes(count) {
-  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
-  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, count)) / 10));
-  const value = count / 1024 ** power;
-  return `${value.toFixed(value < 10 && power ? 1 : 0)} ${units[power]}`;
-}
+/** The first observation of the current rebalancing, used to estimate the remaining time. */
+let baseline = null;
 
-/** A length of time in its largest unit, `90 s`, `12 min`, `3 h`, `5 d`. */
-function time(seconds) {
-  const [size, unit] = [
-    [86400, "d"],
-    [3600, "h"],
-    [60, "min"],
-    [1, "s"],
-  ].find(([size]) => seconds >= 2 * size) ?? [1, "s"];
-  return `${Math.round(seconds / size)} ${unit}`;
+function rebalancing(moves) {
+  const active = moves?.moving ?? [];
+  const count = active.length + (moves?.waiting.length ?? 0);
+  if (!count) {
+    baseline = null;
+    return ["No partitions are moving."];
+  }
+  // A partition in transit counts in proportion to the keys that have not been copied yet.
+  const copiedKeys = active.reduce((sum, move) => sum + move.keys, 0);
+  const totalKeys = active.reduce((sum, move) => sum + Math.max(move.keys, move.keys_estimated), 0);
+  const remaining = count - (totalKeys ? (copiedKeys / totalKeys) * active.length : 0);
+  baseline ??= { time: performance.now(), remaining };
+  const completed = baseline.remaining - remaining;
+  const seconds = ((performance.now() - baseline.time) / 1000 / completed) * remaining;
+  const estimate = completed > 0 && seconds > 1 ? `, about ${formatDuration(seconds)} left` : "";
+  const lines = [`${formatCount(count, "partition")} to move${estimate}.`];
+  const blockers = [...new Set(active.flatMap((move) => move.waits_for))];
+  if (blockers.length) lines.push(`Waiting for ${formatList(blockers)}.`);
+  return lines;
 }
-
-export const ago = (seconds) => (seconds < 2 ? "just now" : `${time(seconds)} ago`);

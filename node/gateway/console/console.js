@@ -1,77 +1,91 @@
-// The console: four pages, the live state of the cluster, light and dark.
+// Entry point: login check, page routing, the health indicator and the theme switch.
 
-import { ask, live } from "./api.js";
-import { change, html, say } from "./dom.js";
-import { cluster } from "./cluster.js";
-import { explore } from "./explore.js";
-import { freshness } from "./freshness.js";
-import { key } from "./key.js";
+import { fetchJson, statusFeed } from "./api.js";
+import { clusterPage, overallHealth } from "./cluster.js";
+import { html, setAttributes, setText } from "./dom.js";
+import { explorePage } from "./explore.js";
+import { capitalize } from "./format.js";
+import { freshnessPage } from "./freshness.js";
+import { keyPage } from "./key.js";
 
-const PAGES = { explore, cluster, freshness, key };
+/** Each function renders a page into an element and may return a cleanup function. */
+const PAGES = {
+  explore: explorePage,
+  cluster: clusterPage,
+  freshness: freshnessPage,
+  key: keyPage,
+};
 
 const main = document.getElementById("page");
-/** The page that is open, and how to leave it. */
-let current = { leave() {} };
-/** What is open if nothing is chosen. */
-let first = "explore";
+let currentPage = {};
+let defaultPage = "explore";
 
-async function turn() {
-  const [name, ...rest] = (location.hash.slice(1) || first).split("/");
-  const open = PAGES[name] ?? explore;
-  current.leave();
-  const page = (current = { leave() {} });
-  main.className = open.name;
+/** Opens the page that the URL fragment names. */
+async function route() {
+  const [requested, ...parameters] = location.hash.slice(1).split("/");
+  const name = Object.hasOwn(PAGES, requested) ? requested : defaultPage;
+  currentPage.cleanup?.();
+  const page = (currentPage = {});
+  main.className = name;
   main.replaceChildren();
-  document.title = `${open.name[0].toUpperCase()}${open.name.slice(1)} · Atoll`;
+  document.title = `${capitalize(name)} · Atoll`;
   for (const link of document.querySelectorAll("nav a")) {
-    change(link, { "aria-current": link.hash === `#${open.name}` ? "page" : null });
+    setAttributes(link, { "aria-current": link.hash === `#${name}` ? "page" : null });
   }
-  const leave = await open(main, rest.map(decodeURIComponent));
-  if (page === current) page.leave = leave;
-  else leave(); // somebody went on before it was there
+  page.cleanup = await PAGES[name](main, parameters.map(decodeURIComponent));
+  // The user may have navigated away while the page was loading.
+  if (page !== currentPage) page.cleanup?.();
 }
 
-function health({ status: { healthy }, isLost }) {
-  const says = isLost ? "No connection" : healthy ? "All is well" : "Not all is well";
-  const place = document.getElementById("health");
-  change(place, { class: isLost ? "bad" : healthy ? "good" : "stale" });
-  say(place, says);
+function renderHealth(event) {
+  const { label, severity } = overallHealth(event);
+  const indicator = document.getElementById("health");
+  setAttributes(indicator, { class: severity });
+  setText(indicator, label);
 }
 
-const theme = document.getElementById("theme");
-const isDark = () =>
-  (document.documentElement.dataset.theme ||
-    (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light")) === "dark";
-const name = () => say(theme, isDark() ? "Light" : "Dark");
-theme.addEventListener("click", () => {
-  const chosen = isDark() ? "light" : "dark";
-  document.documentElement.dataset.theme = chosen;
-  try {
-    localStorage.setItem("theme", chosen);
-  } catch {} // it lasts as long as the page
-  name();
-});
-matchMedia("(prefers-color-scheme: dark)").addEventListener("change", name);
-name();
+function initThemeSwitch() {
+  const button = document.getElementById("theme");
+  const root = document.documentElement;
+  const prefersDark = matchMedia("(prefers-color-scheme: dark)");
+  const isDark = () => (root.dataset.theme ? root.dataset.theme === "dark" : prefersDark.matches);
+  const updateLabel = () => setText(button, isDark() ? "Light" : "Dark");
+  button.addEventListener("click", () => {
+    root.dataset.theme = isDark() ? "light" : "dark";
+    try {
+      localStorage.setItem("theme", root.dataset.theme);
+    } catch {
+      // Storage is disabled, so the choice lasts until the page is reloaded.
+    }
+    updateLabel();
+  });
+  prefersDark.addEventListener("change", updateLabel);
+  updateLabel();
+}
 
-/** Whoever has no cookie sees how to get one. */
-async function begin() {
-  const ring = await ask("/v1/ring").catch((problem) => problem);
-  if (ring.status === 401) {
-    const how = [
-      "Type ",
-      html("code", "atoll console"),
-      " in a shell. It opens this page for you, and lets this browser in for 12 hours.",
-    ];
-    return main.replaceChildren(html("section", { class: "outside" }, html("h1", "Come in by a link"), html("p", how)));
-  }
-  // nodes that are all on this machine are there to learn from
+function renderLogin() {
+  const instructions = html(
+    "p",
+    "Run ",
+    html("code", "atoll console"),
+    " in a terminal. It opens a login link that starts a 12-hour session in this browser.",
+  );
+  main.replaceChildren(
+    html("section", { class: "login" }, html("h1", "Login required"), instructions),
+  );
+}
+
+async function start() {
+  const ring = await fetchJson("/v1/ring").catch((problem) => problem);
+  if (ring.status === 401) return renderLogin();
+  // A cluster on loopback addresses is probably a testnet, for which Explore is the better start.
   const isTestnet = ring.members?.every(({ address }) => /^(127\.|\[::1\])/.test(address));
-  if (!isTestnet) first = "cluster";
-  addEventListener("hashchange", turn);
-  live.listen(health);
-  live.start();
-  await turn();
+  if (!isTestnet) defaultPage = "cluster";
+  addEventListener("hashchange", route);
+  statusFeed.subscribe(renderHealth);
+  statusFeed.start();
+  await route();
 }
 
-begin();
+initThemeSwitch();
+start();

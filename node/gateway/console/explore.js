@@ -1,378 +1,455 @@
-// Explore: turn N, R and W, send a real request, and watch what it did.
+// The Explore page: sends real requests with adjustable N, R and W, and animates their traces.
 
-import { ask, explain, live, path } from "./api.js";
-import { Copies, labelOf, textOf, valuesOf } from "./copies.js";
-import { change, html, list, say } from "./dom.js";
-import { YOU, film } from "./film.js";
-import { Lanes } from "./lanes.js";
+import { CLIENT, buildAnimation } from "./animation.js";
+import { explain, fetchJson, keyUrl, statusFeed } from "./api.js";
+import { commandRows } from "./commands.js";
+import { html, setAttributes, setChildren, setText } from "./dom.js";
+import { capitalize, formatList } from "./format.js";
+import { keyPageLink } from "./key.js";
+import {
+  buildCaptions,
+  describeFailure,
+  describeGuarantee,
+  describeRead,
+  describeWrite,
+} from "./narration.js";
 import { Player } from "./player.js";
-import { Quorum } from "./quorum.js";
-import { Ring } from "./ring.js";
-import { scene } from "./scene.js";
-import { lines } from "./shell.js";
-import * as words from "./words.js";
+import { QuorumControl } from "./quorum.js";
+import { ReplicaTracker, valuesLabel, valuesText } from "./replicas.js";
+import { RingDiagram } from "./ring.js";
+import { ringState } from "./ring-state.js";
+import { Timeline } from "./timeline.js";
+import { vectorClockTable } from "./vector-clock.js";
 
 const BUCKET = "default";
-const FRUITS = ["apples", "pears", "figs", "plums", "limes", "dates", "kiwis"];
+const DEFAULT_KEY = "cart";
+const SAMPLE_VALUES = ["apples", "pears", "figs", "plums", "limes", "dates", "kiwis"];
 
-export async function explore(root) {
-  const page = new Explore(root);
-  await page.try(() => page.begin());
-  return () => page.end();
+export async function explorePage(root) {
+  const page = new ExplorePage(root);
+  await page.run(() => page.start());
+  return () => page.stop();
 }
 
-class Explore {
+class ExplorePage {
   constructor(root) {
-    this.copies = new Copies(BUCKET, "cart");
-    this.cluster = { names: [], silent: [], cut: {}, owners: [], via: null };
-    this.mayCut = false;
-    this.player = new Player(() => this.draw());
-    const does = (deed) => () => this.try(deed);
+    this.replicas = new ReplicaTracker(BUCKET, DEFAULT_KEY);
+    /** `isolated` maps nodes to the remaining seconds; `via` is the node that receives requests. */
+    this.cluster = { names: [], unreachable: [], isolated: {}, owners: [], via: null };
+    this.allowsFaults = false;
+    this.player = new Player(() => this.render());
+    const handler = (action) => () => this.run(action);
 
-    this.ring = new Ring((name) => this.askVia(name));
-    this.lanes = new Lanes(this.player);
-    this.title = html("h2");
-    this.why = html("div");
-    this.next = html("button", {
+    this.ring = new RingDiagram((name) => this.selectNode(name));
+    this.timeline = new Timeline(this.player);
+    this.resultTitle = html("h2");
+    this.resultDetails = html("div");
+    this.suggestionButton = html("button", {
       type: "button",
-      class: "next",
+      class: "secondary",
       hidden: true,
-      click: does(() => this.step.call(this)),
+      click: handler(() => this.suggestion.action()),
     });
-    this.told = html("div", { class: "told" }, html("div", { role: "status" }, this.title, this.why), this.next);
-    this.stage = html(
+    this.resultPanel = html(
+      "div",
+      { class: "result" },
+      html("div", { role: "status" }, this.resultTitle, this.resultDetails),
+      this.suggestionButton,
+    );
+    this.diagram = html(
       "section",
-      { class: "stage", "aria-label": "The ring" },
+      { class: "diagram", "aria-label": "Ring" },
       this.ring.element,
-      this.told,
-      this.lanes.element,
+      this.resultPanel,
+      this.timeline.element,
     );
 
-    this.answer = html("p", { class: "answer" });
-    this.because = html("p", { class: "because" });
-    const field = (id, value, listeners) =>
+    const textInput = (id, value, listeners) =>
       html("input", { id, value, autocomplete: "off", spellcheck: "false", ...listeners });
-    this.keyField = field("key", this.copies.key, { change: does(() => this.chooseKey()) });
-    this.valueField = field("value", FRUITS[0], { input: () => this.commands() });
-    const get = html("button", { type: "button", class: "main", click: does(() => this.send(false)) }, "Get");
-    const put = (event) => {
+    this.keyInput = textInput("key", DEFAULT_KEY, { change: handler(() => this.changeKey()) });
+    this.valueInput = textInput("value", SAMPLE_VALUES[0], { input: () => this.renderCommands() });
+    const submit = (event) => {
       event.preventDefault();
-      this.try(() => this.send(true));
+      this.run(() => this.submit(true));
     };
     const form = html(
       "form",
-      { class: "request", submit: put },
+      { class: "request-form", submit },
       html("label", { for: "key" }, "Key"),
-      this.keyField,
-      get,
+      this.keyInput,
+      html(
+        "button",
+        { type: "button", class: "primary", click: handler(() => this.submit(false)) },
+        "Get",
+      ),
       html("label", { for: "value" }, "Value"),
-      this.valueField,
-      html("button", { class: "main" }, "Put"),
+      this.valueInput,
+      html("button", { class: "primary" }, "Put"),
     );
-    this.nodes = html("div", { class: "nodes" });
-    this.controls = html("section", { class: "controls", "aria-label": "Request" }, form, this.nodes);
-    this.promises = html("dl", { class: "promises" });
-    this.shell = html("div", { class: "commands" });
+    this.nodeButtons = html("div", { class: "node-buttons" });
+    this.clock = html("div", { class: "last-clock" });
+    this.controls = html(
+      "section",
+      { class: "controls", "aria-label": "Request" },
+      form,
+      this.nodeButtons,
+      this.clock,
+    );
+
+    this.answer = html("p", { class: "answer" });
+    this.reason = html("p", { class: "reason" });
+    this.guarantees = html("dl", { class: "properties" });
+    this.commands = html("div", { class: "commands" });
     root.append(
-      html("section", { class: "question" }, html("h1", "Will a read see the last write?"), this.answer, this.because),
-      this.controls,
-      this.stage,
       html(
         "section",
-        { class: "further" },
-        html("div", html("h2", "What these settings promise"), this.promises),
-        html("div", html("h2", "The same from a shell"), this.shell),
+        { class: "question" },
+        html("h1", "Will a read see the latest write?"),
+        this.answer,
+        this.reason,
+      ),
+      this.controls,
+      this.diagram,
+      html(
+        "section",
+        { class: "reference" },
+        html("div", html("h2", "Guarantees of these settings"), this.guarantees),
+        html("div", html("h2", "Equivalent commands"), this.commands),
       ),
     );
   }
 
-  async begin() {
-    const { settings } = await explain(BUCKET, this.copies.key);
-    this.quorum = new Quorum(settings.n, () => this.try(() => this.explain()));
+  async start() {
+    const { settings } = await explain(BUCKET, this.replicas.key);
+    this.quorum = new QuorumControl(settings.n, () => this.run(() => this.loadGuarantees()));
     this.controls.prepend(this.quorum.element);
-    await this.explain();
-    await this.copies.look(this.cluster.owners);
-    this.sizes = new ResizeObserver(() => this.lay());
-    this.sizes.observe(this.stage);
-    this.deaf = live.listen((news) => this.hear(news));
-    this.idle();
+    await this.loadGuarantees();
+    await this.replicas.refresh(this.cluster.owners);
+    this.resizeObserver = new ResizeObserver(() => this.layout());
+    this.resizeObserver.observe(this.diagram);
+    this.unsubscribe = statusFeed.subscribe((event) => this.onStatus(event));
+    this.showIntroduction();
   }
 
-  end() {
-    this.sizes?.disconnect();
-    this.deaf?.();
-    this.isTelling = false;
-    this.player.hold();
+  stop() {
+    this.resizeObserver?.disconnect();
+    this.unsubscribe?.();
+    this.isDemoRunning = false;
+    this.player.pause();
   }
 
-  /** Does something, and says why if it cannot be done. */
-  async try(deed) {
+  /** Runs an action and displays the error if it fails. */
+  async run(action) {
     try {
-      await deed();
+      await action();
     } catch (problem) {
-      this.isTelling = false;
-      this.conclude(words.failed(problem, []));
+      this.isDemoRunning = false;
+      this.showResult(describeFailure(problem));
     }
   }
 
-  /** What would happen to a request with these settings. */
-  async explain() {
-    this.commands();
-    const asked = (this.asked = {});
-    const known = await explain(BUCKET, this.copies.key, this.quorum.choices);
-    if (asked !== this.asked) return; // somebody has turned on meanwhile
-    this.consistency = known.consistency;
-    this.cluster.owners = known.replicas.filter(({ role }) => role.startsWith("owner")).map(({ node }) => node);
-    const { answer, look, because } = words.promise(this.quorum, known.consistency);
-    say(this.answer, answer);
-    change(this.answer, { class: `answer ${look}` });
-    say(this.because, because);
-    const says = known.sentences.filter(({ what }) => what !== "settings");
-    this.promises.replaceChildren(...says.flatMap(({ what, says }) => [html("dt", what), html("dd", says)]));
-    this.draw();
+  /** Fetches and displays the owners and the guarantees for the current key and settings. */
+  async loadGuarantees() {
+    this.renderCommands();
+    const pending = (this.pendingExplain = explain(BUCKET, this.replicas.key, this.quorum.options));
+    const { consistency, replicas, summary } = await pending;
+    if (pending !== this.pendingExplain) return; // The settings have changed again.
+    this.consistency = consistency;
+    this.cluster.owners = replicas
+      .filter(({ role }) => role.startsWith("owner"))
+      .map(({ node }) => node);
+    const { answer, severity, reason } = describeGuarantee(this.quorum, consistency);
+    setText(this.answer, answer);
+    setAttributes(this.answer, { class: `answer ${severity}` });
+    setText(this.reason, reason);
+    const lines = summary.filter(({ label }) => label !== "settings");
+    setChildren(
+      this.guarantees,
+      lines.flatMap(({ label, text }) => [html("dt", capitalize(label)), html("dd", text)]),
+    );
+    this.render();
   }
 
-  /** Somebody wants this now: a story that is being told ends. */
-  async send(isWrite) {
-    this.isTelling = false;
-    this.stage.scrollIntoView({ block: "nearest", behavior: "smooth" });
-    await this.request(isWrite);
+  /** Sends a request on behalf of the user, which cancels a running demo. */
+  async submit(isWrite) {
+    this.isDemoRunning = false;
+    this.diagram.scrollIntoView({ block: "nearest", behavior: "smooth" });
+    await this.sendRequest(isWrite);
   }
 
-  /** Sends a real request, and shows what it did. */
-  async request(isWrite) {
-    const { copies, cluster, quorum } = this;
-    const [value, before, cut] = [this.valueField.value, copies.held, Object.keys(cluster.cut)];
-    const url = path(BUCKET, copies.key, { ...quorum.choices, via: cluster.via, trace: true });
-    const answer = await ask(url, isWrite ? { method: "PUT", body: value } : {}).catch((problem) => ({ problem }));
-    const { problem, receipt = problem.receipt } = answer;
-    const values = valuesOf(answer);
-    const found = textOf(values);
-    let verdict;
+  /** Sends a traced request and plays its animation. */
+  async sendRequest(isWrite) {
+    const { replicas, cluster, quorum, consistency } = this;
+    const value = this.valueInput.value;
+    const valuesBefore = replicas.values;
+    const isolated = Object.keys(cluster.isolated);
+    const { unreachable } = cluster;
+    const url = keyUrl(BUCKET, replicas.key, { ...quorum.options, via: cluster.via, trace: true });
+    const response = await fetchJson(url, isWrite ? { method: "PUT", body: value } : {}).catch(
+      (problem) => ({ problem, receipt: problem.receipt }),
+    );
+    const { problem, receipt, values } = response;
+
+    let result;
     if (problem) {
-      verdict = words.failed(problem, cut);
+      result = describeFailure(problem, isolated);
     } else if (isWrite) {
-      copies.wrote(value, answer);
-      verdict = words.stored(value, receipt, cut);
-      this.offerNext(value);
+      replicas.recordWrite(value, response);
+      result = describeWrite(value, receipt, { isolated, unreachable });
+      this.advanceSampleValue(value);
     } else {
-      const missed = copies.isStale(values) ? copies.last : null;
-      verdict = words.read({
-        count: values.length,
-        found,
-        missed,
-        last: copies.last,
-        receipt,
-        cut,
-        consistency: this.consistency,
-        quorum,
-      });
+      result = describeRead(response, { replicas, isolated, consistency, quorum });
     }
-    await copies.look(cluster.owners);
-    if (!receipt?.trace) return this.conclude(verdict);
-    this.verdict = verdict;
-    const getsIt = (node) => textOf(copies.held.get(node)) === value;
-    const reel = Object.assign(film(receipt, isWrite), {
-      isWrite,
-      value,
-      found,
-      before,
-      getsIt,
-      label: labelOf(values),
-      look: verdict.look,
+    await replicas.refresh(cluster.owners);
+    this.renderClock(isWrite ? null : vectorClockTable(response));
+    if (!receipt?.trace) return this.showResult(result);
+
+    this.result = result;
+    const animation = Object.assign(buildAnimation(receipt, isWrite), {
+      outcome: result.outcome,
+      writtenValue: value,
+      readText: valuesText(values),
+      readLabel: valuesLabel(values),
+      valuesBefore,
+      receivesWrite: (node) => valuesText(replicas.values.get(node)) === value,
     });
-    for (const way of reel.ways) {
-      const carried = way.to === YOU ? found : textOf(before.get(way.from));
-      way.look = isWrite || way.kind !== "value" || carried === copies.newest ? "new" : "old";
-      way.isLost =
-        way.isLate && (cut.includes(way.to) || (isWrite && cluster.owners.includes(way.to) && !getsIt(way.to)));
+    for (const message of animation.messages) {
+      const { from, to, kind, isUnanswered } = message;
+      const payload = to === CLIENT ? animation.readText : valuesText(valuesBefore.get(from));
+      const isStale = !isWrite && kind === "value" && payload !== replicas.newestText;
+      const missesWrite = isWrite && cluster.owners.includes(to) && !animation.receivesWrite(to);
+      message.style = isStale ? "stale" : "current";
+      message.isLost =
+        isUnanswered && (isolated.includes(to) || unreachable.includes(to) || missesWrite);
     }
-    if (problem) reel.ways.at(-1).look = "bad";
-    reel.says = words.captions(reel, copies);
-    this.lanes.lay(reel, cluster.names, this.stage.clientWidth);
-    await this.player.start(reel);
+    if (problem) animation.messages.at(-1).style = "error";
+    animation.captions = buildCaptions(animation, replicas);
+    this.timeline.layout(animation, cluster.names, this.diagram.clientWidth);
+    await this.player.start(animation);
   }
 
-  /** The next value, so that two puts differ without typing. */
-  offerNext(value) {
-    if (FRUITS.includes(value)) this.valueField.value = FRUITS[(FRUITS.indexOf(value) + 1) % FRUITS.length];
-    this.commands();
+  /** Fills in the next sample value, so that consecutive writes differ. */
+  advanceSampleValue(value) {
+    const index = SAMPLE_VALUES.indexOf(value);
+    if (index >= 0) this.valueInput.value = SAMPLE_VALUES[(index + 1) % SAMPLE_VALUES.length];
+    this.renderCommands();
   }
 
-  /** A stale read, step by step: the settings allow it, and a node is cut off. */
-  async tell() {
-    const [writer, , victim] = this.cluster.owners;
-    const put = (value) => ((this.valueField.value = value), this.request(true));
-    const pause = (time) => new Promise((over) => setTimeout(over, time));
+  /** Produces a stale read: with R = W = 1, an isolated owner misses a write and is then read. */
+  async runStaleReadDemo() {
+    const [writer, , reader] = this.cluster.owners;
+    const put = (value) => {
+      this.valueInput.value = value;
+      return this.sendRequest(true);
+    };
+    const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+    const announceIsolation = () => {
+      const details = ["It cannot reach the other nodes, but clients can still reach it."];
+      this.result = { title: `${reader} is now isolated`, details };
+      this.render();
+    };
     const steps = [
-      () => this.cutOff(null),
-      () => this.turn({ n: this.quorum.most, r: 1, w: 1, strict: false }),
-      () => (this.askVia(writer), put("apples")),
-      () => pause(1000),
-      () => this.cutOff(victim),
-      () =>
-        this.remark(
-          `Now ${victim} is cut off`,
-          "It and the others do not hear each other. You can still ask each of them.",
-        ),
-      () => pause(2800),
+      () => this.isolate(null),
+      () => this.setQuorum({ n: this.quorum.maxN, r: 1, w: 1, strict: false }),
+      () => this.selectNode(writer),
+      () => put("apples"),
+      () => sleep(1000),
+      () => this.isolate(reader),
+      announceIsolation,
+      () => sleep(2800),
       () => put("pears"),
-      () => pause(1500),
-      () => (this.askVia(victim), this.request(false)),
+      () => sleep(1500),
+      () => this.selectNode(reader),
+      () => this.sendRequest(false),
     ];
-    this.isTelling = true;
-    for (const step of steps) if (this.isTelling) await step();
-    this.isTelling = false;
-    this.draw();
+    this.isDemoRunning = true;
+    for (const step of steps) if (this.isDemoRunning) await step();
+    this.isDemoRunning = false;
+    this.render();
   }
 
-  /** The same read with levels that overlap: it is not answered now. */
-  async askMore() {
-    await this.turn({ r: 2, w: 2, strict: true });
-    await this.send(false);
+  async retryWithStrictQuorum() {
+    await this.setQuorum({ r: 2, w: 2, strict: true });
+    await this.submit(false);
   }
 
-  /** The same read through somebody whom the others hear. */
-  async askAnother() {
-    this.askVia(this.cluster.owners.find((name) => !(name in this.cluster.cut)));
-    await this.send(false);
+  async retryThroughConnectedOwner() {
+    const { owners, isolated, unreachable } = this.cluster;
+    this.selectNode(owners.find((name) => !(name in isolated) && !unreachable.includes(name)));
+    await this.submit(false);
   }
 
-  /** The page of the key has its siblings side by side. */
-  choose() {
-    location.hash = `#key/${[BUCKET, this.copies.key].map(encodeURIComponent).join("/")}`;
+  async setQuorum(settings) {
+    this.quorum.set(settings);
+    await this.loadGuarantees();
   }
 
-  async turn(levels) {
-    this.quorum.set(levels);
-    await this.explain();
+  /** Temporarily isolates a node from its peers. Null reconnects the isolated node. */
+  async isolate(node) {
+    const { cut } = await fetchJson(node ? `/ui/cut/${node}` : "/ui/cut", {
+      method: node ? "PUT" : "DELETE",
+    });
+    this.cluster.isolated = cut ?? {};
+    this.render();
   }
 
-  /** Cuts a node off from the others for a while, or nobody. */
-  async cutOff(node) {
-    const { cut } = await ask(node ? `/ui/cut/${node}` : "/ui/cut", { method: node ? "PUT" : "DELETE" });
-    this.cluster.cut = cut ?? {};
-    this.draw();
-  }
-
-  askVia(name) {
+  /** Selects the node that receives the requests. Null lets the gateway choose. */
+  selectNode(name) {
     this.cluster.via = name;
-    this.commands();
-    this.draw();
+    this.renderCommands();
+    this.render();
   }
 
-  async chooseKey() {
-    this.keyField.value ||= "cart";
-    this.copies = new Copies(BUCKET, this.keyField.value);
-    await this.explain();
-    await this.copies.look(this.cluster.owners);
-    this.idle();
+  async changeKey() {
+    this.keyInput.value ||= DEFAULT_KEY;
+    this.replicas = new ReplicaTracker(BUCKET, this.keyInput.value);
+    this.renderClock(null);
+    await this.loadGuarantees();
+    await this.replicas.refresh(this.cluster.owners);
+    this.showIntroduction();
   }
 
-  /** What the door tells once a second. */
-  async hear({ status, cut }) {
+  async onStatus({ status, cut }) {
     const names = status.nodes.map(({ node }) => node);
-    const silent = status.nodes.filter(({ state }) => state !== "up").map(({ node }) => node);
-    Object.assign(this.cluster, { names, silent, cut: cut ?? {} });
-    this.mayCut = cut != null;
-    this.lay();
-    if (this.copies.differ && this.player.isOver) await this.copies.look(this.cluster.owners);
-    if (this.player.isOver) this.draw();
+    const unreachable = status.nodes.filter(({ state }) => state !== "up").map(({ node }) => node);
+    const hasChanged = String(unreachable) !== String(this.cluster.unreachable);
+    Object.assign(this.cluster, { names, unreachable, isolated: cut ?? {} });
+    // Fault injection must update every node.
+    this.allowsFaults = cut != null && !unreachable.length;
+    this.layout();
+    // The guarantees include the number of further nodes that may fail. If they cannot be fetched,
+    // the next request reports the cause.
+    if (hasChanged) this.loadGuarantees().catch(() => {});
+    if ((hasChanged || this.replicas.hasDiverged) && this.player.isFinished) {
+      await this.replicas.refresh(this.cluster.owners);
+    }
+    if (this.player.isFinished) this.render();
   }
 
-  /** Fits the drawings into the room there is. */
-  lay() {
-    const width = this.stage.clientWidth;
-    if (!width) return; // another page is open
-    this.ring.lay(this.cluster.names, width);
-    if (this.player.film) this.lanes.lay(this.player.film, this.cluster.names, width);
-    this.draw();
+  /** Fits the diagrams to the available width. */
+  layout() {
+    const width = this.diagram.clientWidth;
+    if (!width) return; // Another page is open.
+    const { animation } = this.player;
+    this.ring.layout(this.cluster.names, width);
+    if (animation) this.timeline.layout(animation, this.cluster.names, width);
+    this.render();
   }
 
-  draw() {
+  render() {
     const { player, cluster } = this;
     if (!cluster.names.length) return;
-    const nodes = scene(cluster, this.copies, player);
-    const holds = [...nodes].filter(([, { value }]) => value);
-    const label = holds.map(([name, { value }]) => (name === YOU ? `you hear ${value}` : `${name} holds ${value}`));
-    this.ring.show(nodes, player.isOver ? [] : player.film.ways, player.at, `The nodes of the cluster. ${list(label)}`);
-    this.lanes.show();
-    this.choices();
-    if (player.isOver) this.say(this.verdict ?? { title: "", why: [] });
-    else this.say({ title: player.film.says.findLast(([from]) => from <= player.at)?.[1] ?? "", why: [] });
+    const { animation, position, isFinished } = player;
+    const nodes = ringState(cluster, this.replicas, player);
+    const values = [...nodes]
+      .filter(([, { value }]) => value)
+      .map(([name, { value }]) => `${name}: ${value}`);
+    const description = `Cluster nodes. ${values.join(", ")}`;
+    this.ring.render(nodes, isFinished ? [] : animation.messages, position, description);
+    this.timeline.render();
+    this.renderNodeButtons();
+    if (isFinished) this.renderResult(this.result ?? {});
+    else
+      this.renderResult({
+        title: animation.captions.findLast(({ start }) => start <= position)?.text,
+      });
   }
 
-  /** Says something between two requests. */
-  remark(title, why) {
-    this.verdict = { title, why: [why] };
-    this.draw();
-  }
-
-  /** A verdict without a film. */
-  conclude(verdict) {
+  /** Displays a result that has no animation. */
+  showResult(result) {
     this.player.clear();
-    this.verdict = verdict;
-    this.say(verdict);
-    this.draw();
+    this.result = result;
+    this.renderResult(result);
+    this.render();
   }
 
-  idle() {
-    this.conclude({
-      title: `${list(this.cluster.owners.toSorted())} own ${this.copies.key}`,
-      why: ["Put a value and see how it reaches them."],
+  showIntroduction() {
+    this.showResult({
+      title: `${this.replicas.key} is stored on ${formatList(this.cluster.owners.toSorted())}`,
+      details: ["Put a value to see how it is replicated."],
     });
   }
 
-  /** What happens or has happened, why, and what could be done next. */
-  say({ look = "", title, why }) {
-    const { cluster, player } = this;
-    const offers = {
-      stale: ["Ask the same with R = 2 and W = 2", this.askMore],
-      bad: cluster.via in cluster.cut && ["Ask another node", this.askAnother],
-      several: ["Choose one of them", this.choose],
-    };
-    const [offer, step] = offers[look] || [
-      "Show me a stale read",
-      this.mayCut && cluster.owners.length > 2 && this.tell,
-    ];
-    this.step = step;
-    say(this.next, offer);
-    this.offer(player.isOver && !this.isTelling && step);
-    change(this.told, { class: `told ${look}` });
-    say(this.title, title);
-    if (this.why.textContent !== why.join("")) this.why.replaceChildren(...why.map((text) => html("p", text)));
+  /** Returns the next step to offer after a request with this outcome, or null. */
+  suggestNextStep(outcome) {
+    const { via, isolated, unreachable, owners } = this.cluster;
+    if (outcome === "stale") {
+      return {
+        label: "Retry with strict R = 2 and W = 2",
+        action: () => this.retryWithStrictQuorum(),
+      };
+    }
+    if (outcome === "error" && (via in isolated || unreachable.includes(via))) {
+      return {
+        label: "Retry through another node",
+        action: () => this.retryThroughConnectedOwner(),
+      };
+    }
+    if (outcome === "siblings") {
+      const action = () => location.assign(keyPageLink(BUCKET, this.replicas.key));
+      return { label: "Resolve the conflict", action };
+    }
+    if (!this.allowsFaults || owners.length < 3) return null;
+    return { label: "Demonstrate a stale read", action: () => this.runStaleReadDemo() };
   }
 
-  /** Shows or hides the next step. Whoever came to it by keyboard finds it again. */
-  offer(isThere) {
-    this.hadFocus ||= document.activeElement === this.next;
-    change(this.next, { hidden: !isThere });
-    if (!isThere || !this.hadFocus) return;
-    if (document.activeElement === document.body) this.next.focus({ preventScroll: true });
-    this.hadFocus = false;
+  renderResult({ outcome = "", title = "", details = [] }) {
+    setAttributes(this.resultPanel, { class: `result ${outcome}` });
+    setText(this.resultTitle, title);
+    setChildren(
+      this.resultDetails,
+      details.map((text) => html("p", text)),
+    );
+
+    const button = this.suggestionButton;
+    const isIdle = this.player.isFinished && !this.isDemoRunning;
+    this.suggestion = isIdle ? this.suggestNextStep(outcome) : null;
+    // Hiding the button removes the keyboard focus, which is restored when the button reappears.
+    this.restoreFocus ||= document.activeElement === button;
+    button.hidden = !this.suggestion;
+    if (!this.suggestion) return;
+    setText(button, this.suggestion.label);
+    if (this.restoreFocus && document.activeElement === document.body)
+      button.focus({ preventScroll: true });
+    this.restoreFocus = false;
   }
 
-  /** Whom to ask, and whom to cut off. */
-  choices() {
-    const { names, via, cut } = this.cluster;
-    const state = JSON.stringify([names, via, Object.keys(cut), this.mayCut]);
-    if (state === this.chosen) return;
-    this.chosen = state;
-    const choice = (name, isChosen, click) =>
-      html("button", { type: "button", "aria-pressed": String(isChosen), click }, name ?? "any");
+  /** Displays the vector clock table of the last read, or removes it if `table` is null. */
+  renderClock(table) {
+    this.clock.replaceChildren(
+      ...(table ? [html("h2", "Vector clock of the last read"), table] : []),
+    );
+  }
+
+  /** Renders the buttons that select the node to contact and the node to isolate. */
+  renderNodeButtons() {
+    const { names, via, isolated } = this.cluster;
+    const state = JSON.stringify([names, via, Object.keys(isolated), this.allowsFaults]);
+    if (state === this.nodeButtonsState) return;
+    this.nodeButtonsState = state;
+    const button = (name, isPressed, click) =>
+      html("button", { type: "button", "aria-pressed": String(isPressed), click }, name ?? "any");
     const group = (id, label, buttons) => [
       html("span", { id }, label),
       html("div", { role: "group", "aria-labelledby": id }, buttons),
     ];
-    const asked = [null, ...names].map((name) => choice(name, via === name, () => this.askVia(name)));
-    const cuts = names.map((name) =>
-      choice(name, name in cut, () => this.try(() => this.cutOff(name in cut ? null : name))),
+    const viaButtons = [null, ...names].map((name) =>
+      button(name, via === name, () => this.selectNode(name)),
     );
-    this.nodes.replaceChildren(...group("ask", "Ask", asked), ...(this.mayCut ? group("cut", "Cut off", cuts) : []));
+    const toggleIsolation = (name) => this.run(() => this.isolate(name in isolated ? null : name));
+    const isolateButtons = names.map((name) =>
+      button(name, name in isolated, () => toggleIsolation(name)),
+    );
+    this.nodeButtons.replaceChildren(
+      ...group("via", "Send to", viaButtons),
+      ...(this.allowsFaults ? group("isolate", "Isolate", isolateButtons) : []),
+    );
   }
 
-  commands() {
-    const choices = { ...this.quorum.choices, via: this.cluster.via };
-    this.shell.replaceChildren(...lines(BUCKET, this.keyField.value, this.valueField.value, choices));
+  renderCommands() {
+    const options = { ...this.quorum.options, via: this.cluster.via };
+    this.commands.replaceChildren(
+      ...commandRows(BUCKET, this.keyInput.value, this.valueInput.value, options),
+    );
   }
 }

@@ -1,56 +1,68 @@
-// Freshness: how soon a read sees a write with these levels. The gateway measures it.
+// The Freshness page: plots how soon reads return an acknowledged write.
 
-import { ask, explain, query } from "./api.js";
-import { change, html, ms, say, svg } from "./dom.js";
-import { Quorum } from "./quorum.js";
+import { explain, fetchJson, queryString } from "./api.js";
+import { html, setAttributes, setText, svg } from "./dom.js";
+import { formatMs } from "./format.js";
+import { QuorumControl } from "./quorum.js";
 
-/** How long the door measures. */
-const SECONDS = 10;
+/** The duration of the gateway's measurement. */
+const DURATION_S = 10;
 
-export async function freshness(root) {
+export async function freshnessPage(root) {
   const title = html("h1", "How soon does a read see a write?");
-  const says = html("p", { class: "faint", role: "status" });
-  const figure = html("div", { class: "figure" });
-  const measure = html("button", { type: "button", class: "main", click: run }, `Measure for ${SECONDS} seconds`);
-  root.append(html("section", { class: "measure" }, html("div", title, says), html("div", measure)), figure);
-  const idle =
-    "A write is confirmed before all copies have it. For a few milliseconds a read may still find an old one.";
-  say(says, idle);
+  const subtitle = html(
+    "p",
+    { class: "muted", role: "status" },
+    "A write is acknowledged before every replica has stored it. For a few milliseconds, a read ",
+    "may still return the previous value.",
+  );
+  const output = html("div", { class: "chart" });
+  const button = html(
+    "button",
+    { type: "button", class: "primary", click: measure },
+    `Measure for ${DURATION_S} seconds`,
+  );
+  root.append(
+    html("section", { class: "measurement" }, html("div", title, subtitle), html("div", button)),
+    output,
+  );
   let quorum;
 
-  async function run() {
-    change(measure, { disabled: true });
-    const began = performance.now();
-    const tick = setInterval(
-      () => say(measure, `Measuring, ${Math.max(0, Math.ceil(SECONDS + 1 - (performance.now() - began) / 1000))} s`),
-      200,
-    );
+  async function measure() {
+    setAttributes(button, { disabled: true });
+    const endTime = performance.now() + (DURATION_S + 1) * 1000;
+    const countdown = setInterval(() => {
+      const seconds = Math.max(0, Math.ceil((endTime - performance.now()) / 1000));
+      setText(button, `Measuring, ${seconds} s left`);
+    }, 200);
     try {
       const { n, r, w } = quorum;
-      const found = await ask(`/ui/freshness${query(quorum.choices)}`, { method: "POST" });
-      say(title, found.title);
-      say(says, `With N = ${n}, R = ${r} and W = ${w}, counted from the moment in which a write was confirmed.`);
-      figure.replaceChildren(...(found.points.length ? [result(found, figure.clientWidth)] : []));
+      const report = await fetchJson(`/ui/freshness${queryString(quorum.options)}`, {
+        method: "POST",
+      });
+      setText(title, report.title);
+      setText(subtitle, `Measured with N = ${n}, R = ${r} and W = ${w}.`);
+      output.replaceChildren(...(report.points.length ? [figure(report, output.clientWidth)] : []));
     } catch (problem) {
-      say(title, `Nothing measured: ${problem.title}`);
-      say(says, problem.detail ?? "");
-      figure.replaceChildren();
+      setText(title, `Measurement failed: ${problem.title}`);
+      setText(subtitle, problem.detail ?? "");
+      output.replaceChildren();
     }
-    clearInterval(tick);
-    say(measure, "Measure again");
-    change(measure, { disabled: false });
+    clearInterval(countdown);
+    setText(button, "Measure again");
+    setAttributes(button, { disabled: false });
   }
 
   try {
-    const known = await explain("default", "cart");
-    quorum = new Quorum(known.settings.n, () => {});
+    // Any key reveals the replication factor of the default bucket.
+    const { settings } = await explain("default", "cart");
+    quorum = new QuorumControl(settings.n, () => {});
     quorum.set({ r: 1, w: 1 });
-    measure.before(quorum.element);
+    button.before(quorum.element);
   } catch (problem) {
-    say(says, problem.detail ?? problem.title);
-    change(measure, { disabled: true });
+    setText(subtitle, problem.detail ?? problem.title);
+    setAttributes(button, { disabled: true });
   }
-  return () => {};
 }
 
 const percent = (share) => `${Number((100 * share).toFixed(2))}\u00a0%`;
@@ -60,11 +72,21 @@ const freshShare = ({ reads, stale }) => 1 - stale / reads;
 const ceiling = ({ reads }) => Math.max(0, 1 - 3 / reads);
 
 /** Returns the chart with its caption and a table of the same data. */
-function result({ points, failed }, width) {
-  const row = (tag, cells) => html("tr", cells.map((cell) => html(tag, String(cell))));
+function figure({ points, failed }, width) {
+  const row = (tag, cells) =>
+    html(
+      "tr",
+      cells.map((cell) => html(tag, String(cell))),
+    );
   const rows = points.map((point) => {
     const interval = `${percent(point.fresh_low)} to ${percent(point.fresh_high)}`;
-    return row("td", [`${point.delay_ms}\u00a0ms`, point.reads, point.stale, percent(freshShare(point)), interval]);
+    return row("td", [
+      `${point.delay_ms}\u00a0ms`,
+      point.reads,
+      point.stale,
+      percent(freshShare(point)),
+      interval,
+    ]);
   });
   return html(
     "figure",
@@ -72,23 +94,31 @@ function result({ points, failed }, width) {
     chart(points, Math.max(width, 300)),
     html(
       "figcaption",
-      "Bars are 95 % confidence intervals. A hollow point had no stale read and is drawn at 1 − 3/n (dotted line), ",
-      "the most that n reads can demonstrate.",
+      "Bars are 95 % confidence intervals. A hollow point had no stale reads and is drawn at ",
+      "1 − 3/n (dotted line), the highest share that n reads can demonstrate.",
       failed > 0 && ` Failed probes, which are not counted: ${failed}.`,
     ),
     html(
       "details",
       html("summary", "Data"),
-      html("table", html("thead", row("th", ["delay", "reads", "stale", "fresh", "95 % interval"])), html("tbody", rows)),
+      html(
+        "table",
+        html("thead", row("th", ["Delay", "Reads", "Stale", "Fresh", "95 % interval"])),
+        html("tbody", rows),
+      ),
     ),
   );
 }
 
-/** Draws the points. Time is logarithmic, with a separate position for zero; shares are spaced by their nines. */
+/**
+ * Draws the chart. The time axis is logarithmic, with a separate position for zero. The vertical
+ * axis is linear in the number of nines.
+ */
 function chart(points, width) {
   const height = width < 600 ? 300 : 430;
   const [left, right, top, bottom] = [58, width - 20, 14, height - 44];
-  const scale = (from, to, start, end) => (value) => start + ((value - from) / (to - from)) * (end - start);
+  const scale = (from, to, start, end) => (value) =>
+    start + ((value - from) / (to - from)) * (end - start);
 
   const longest = Math.max(200, ...points.map((point) => point.actual_delay_ms));
   const logX = scale(-1, Math.log10(longest), left + 50, right);
@@ -96,13 +126,17 @@ function chart(points, width) {
 
   const nines = (share) => -Math.log10(1 - share);
   const highest = nines(Math.max(0.9, ...points.map(ceiling))) + 0.2;
-  const lowest = Math.floor(Math.min(highest - 1, ...points.map((point) => nines(point.fresh_low))));
+  const lowest = Math.floor(
+    Math.min(highest - 1, ...points.map((point) => nines(point.fresh_low))),
+  );
   const ninesY = scale(lowest, highest, bottom, top);
   const y = (share) => ninesY(Math.min(nines(share), highest));
 
   const line = (name, x1, y1, x2, y2) => svg("line", { class: name, x1, y1, x2, y2 });
   const label = (text, x, y, anchor) => svg("text", { x, y, "text-anchor": anchor }, text);
-  const shares = [0, 0.5, 0.9, 0.95, 0.99, 0.995, 0.999].filter((share) => y(share) > top && y(share) < bottom + 1);
+  const shares = [0, 0.5, 0.9, 0.95, 0.99, 0.995, 0.999].filter(
+    (share) => y(share) > top && y(share) < bottom + 1,
+  );
   const axes = [
     ...shares.map((share) => [
       line("grid", left, y(share), right, y(share)),
@@ -127,7 +161,8 @@ function chart(points, width) {
   });
   const marks = placed.map((point) => {
     const { cx, cy, reads, stale } = point;
-    const tip = `${ms(point.actual_delay_ms)} after the acknowledgement: ${stale} of ${reads} reads stale`;
+    const delay = formatMs(point.actual_delay_ms);
+    const tip = `${delay} after the acknowledgement: ${stale} of ${reads} reads were stale`;
     return [
       line("interval", cx, y(point.fresh_low), cx, stale ? y(point.fresh_high) : cy),
       svg("circle", { class: stale ? "point" : "point hollow", cx, cy, r: 4 }, svg("title", tip)),
@@ -136,7 +171,11 @@ function chart(points, width) {
   const limit = placed.map((point) => `${point.cx},${y(ceiling(point))}`).join(" ");
   return svg(
     "svg",
-    { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": "Share of fresh reads by delay" },
+    {
+      viewBox: `0 0 ${width} ${height}`,
+      role: "img",
+      "aria-label": "Share of fresh reads by delay",
+    },
     axes.flat(),
     svg("polyline", { class: "ceiling", points: limit }),
     curve,

@@ -1,164 +1,184 @@
-// Key: what is under a key. Values that were written side by side stand side by side, and somebody who knows better keeps one.
+// The Key page: shows the value or the siblings of a key and its vector clock, and lets the user
+// resolve a conflict by keeping one sibling.
 
-import { ask, path } from "./api.js";
-import { ago } from "./cluster.js";
-import { change, html, say } from "./dom.js";
+import { fetchJson, joinPath, keyUrl } from "./api.js";
+import { html, setAttributes, setText } from "./dom.js";
+import { formatAge } from "./format.js";
+import { dotActor, formatVersions, vectorClockTable, versionName } from "./vector-clock.js";
 
-const BUCKET = "default";
+const DEFAULT_BUCKET = "default";
+const LISTED_KEYS_MAX = 60;
 
-export async function key(root, [bucket = BUCKET, name = ""]) {
+/** Returns the URL fragment that opens this page for a key. */
+export const keyPageLink = (bucket, key) => `#key/${joinPath(bucket, key)}`;
+
+export async function keyPage(root, [bucket = DEFAULT_BUCKET, key = ""]) {
   const title = html("h1");
-  const says = html("p", { class: "faint", role: "status" });
-  const values = html("div", { class: "values" });
-  const bucketField = html("select", { id: "bucket" });
-  const keyField = html("input", { id: "name", value: name, autocomplete: "off", spellcheck: "false" });
-  const go = (event) => {
+  const subtitle = html("p", { class: "muted", role: "status" });
+  const cards = html("div", { class: "values" });
+  const clock = html("section", { class: "key-section", hidden: true });
+  const keyList = html("ul", { class: "key-list" });
+  const bucketSelect = html("select", { id: "bucket" });
+  const keyInput = html("input", {
+    id: "name",
+    value: key,
+    autocomplete: "off",
+    spellcheck: "false",
+  });
+  const submit = (event) => {
     event.preventDefault();
-    const there = `#key/${[bucketField.value, keyField.value].map(encodeURIComponent).join("/")}`;
-    if (there === location.hash) look();
-    else location.hash = there;
+    const link = keyPageLink(bucketSelect.value || bucket, keyInput.value);
+    if (link === location.hash) load();
+    else location.hash = link;
   };
-  const keys = html("ul", { class: "keys" });
+  const form = html(
+    "form",
+    { class: "key-form", submit },
+    html("label", { for: "bucket" }, "Bucket"),
+    bucketSelect,
+    html("label", { for: "name" }, "Key"),
+    keyInput,
+    html("button", { class: "primary" }, "Get"),
+  );
   root.append(
-    html(
-      "section",
-      title,
-      says,
-      html(
-        "form",
-        { class: "find", submit: go },
-        html("label", { for: "bucket" }, "Bucket"),
-        bucketField,
-        html("label", { for: "name" }, "Key"),
-        keyField,
-        html("button", { class: "main" }, "Look"),
-      ),
-    ),
-    values,
-    html("section", { class: "others" }, html("h2", "Keys in this bucket"), keys),
+    html("section", title, subtitle, form),
+    cards,
+    clock,
+    html("section", { class: "key-section" }, html("h2", "Keys in this bucket"), keyList),
   );
 
-  const fail = ({ title: what, detail }) => {
-    say(title, `No answer: ${what}`);
-    say(says, detail ?? "");
-    values.replaceChildren();
-  };
+  function render(heading, description, valueCards = [], clockTable = null) {
+    setText(title, heading);
+    setText(subtitle, description);
+    cards.replaceChildren(...valueCards);
+    clock.hidden = !clockTable;
+    if (!clockTable) return;
+    const explanation =
+      "The writes that this read has seen, by the node that coordinated them. A write that sends " +
+      "this clock as its context replaces the current versions.";
+    clock.replaceChildren(
+      html("h2", "Vector clock"),
+      html("p", { class: "muted" }, explanation),
+      clockTable,
+    );
+  }
 
-  async function look() {
-    if (!keyField.value) {
-      say(title, "What is under a key");
-      say(says, "Type a key, or choose one below. If it was written in two places at once you see both values here.");
-      return;
+  const renderError = (problem) => render(`Request failed: ${problem.title}`, problem.detail ?? "");
+
+  async function load() {
+    if (!key) {
+      return render(
+        "Inspect a key",
+        "Enter or select a key to see its versions and its vector clock.",
+      );
     }
     try {
-      const found = await ask(path(bucket, keyField.value));
-      show(found);
+      const read = await fetchJson(keyUrl(bucket, key));
+      const valueCards = read.values?.map((_, index) => versionCard(read, index)) ?? [
+        html("article", html("pre", { tabindex: 0 }, formatValue(read))),
+      ];
+      render(...describe(read), valueCards, vectorClockTable(read));
     } catch (problem) {
-      fail(problem);
+      renderError(problem);
     }
   }
 
-  function show(found) {
-    const siblings = found.values ?? [];
-    const several = siblings.length > 1;
-    if (!found.values) {
-      say(title, `${found.key} is a ${found.kind}`);
-      say(says, "What is written to it at the same time is merged, so there is nothing to choose.");
-      values.replaceChildren(html("article", html("pre", merged(found))));
-      return;
-    }
-    say(
-      title,
-      several
-        ? `${siblings.length} values for ${found.key}`
-        : siblings.length
-          ? `One value for ${found.key}`
-          : `Nothing under ${found.key}`,
-    );
-    say(
-      says,
-      several
-        ? "Whoever wrote one had not seen the others, so Atoll keeps them all. Keep the right one, or put a new value that joins them."
-        : siblings.length
-          ? "Whoever wrote it had seen everything that was there before."
-          : "It was never written, was deleted, or has expired.",
-    );
-    values.replaceChildren(...siblings.map((value) => card(found, value, several)));
-  }
-
-  function card(found, { text, base64, dot, written }, several) {
-    const node = dot.split(".")[0];
-    const keep = html(
-      "button",
-      {
-        type: "button",
-        class: "next",
-        click: async () => {
-          change(keep, { disabled: true });
-          try {
-            // what was shown is what this replaces: a value that came meanwhile stays
-            await ask(path(bucket, keyField.value), {
-              method: "PUT",
-              body: Uint8Array.from(atob(base64), (c) => c.charCodeAt()),
-              headers: { "atoll-context": found.context },
-            });
-            await look();
-          } catch (problem) {
-            fail(problem);
-          }
-        },
-      },
-      "Keep this one",
-    );
+  function versionCard({ values, context }, index) {
+    const { text, base64, dot, written } = values[index];
+    const concurrent = values.map((_, other) => versionName(other)).toSpliced(index, 1);
+    const keep = async (event) => {
+      setAttributes(event.target, { disabled: true });
+      try {
+        // The context covers only the versions shown, so a newer write is not overwritten.
+        await fetchJson(keyUrl(bucket, key), {
+          method: "PUT",
+          body: Uint8Array.from(atob(base64), (character) => character.charCodeAt()),
+          headers: { "atoll-context": context },
+        });
+        await load();
+      } catch (problem) {
+        renderError(problem);
+      }
+    };
+    const hasSiblings = concurrent.length > 0;
     return html(
       "article",
+      html(
+        "h2",
+        `Version ${versionName(index)}`,
+        hasSiblings &&
+          html("span", { class: "concurrent" }, `concurrent with ${formatVersions(concurrent)}`),
+      ),
       html("pre", { tabindex: 0 }, text ?? `${atob(base64).length} bytes: ${base64}`),
       html(
         "p",
-        { class: "faint" },
-        `Written through ${node}, `,
-        html("time", { datetime: written, title: written }, since(written)),
+        { class: "muted" },
+        `Written through ${dotActor(dot).node}, `,
+        html("time", { datetime: written, title: written }, formatTimestamp(written)),
       ),
-      html("p", html("code", dot)),
-      several && keep,
+      html("p", { class: "muted" }, "Dot ", html("code", dot)),
+      hasSiblings &&
+        html("button", { type: "button", class: "secondary", click: keep }, "Keep this version"),
     );
   }
 
-  try {
-    const [{ buckets }, listed] = await Promise.all([
-      ask("/v1/buckets"),
-      ask(`/v1/buckets/${encodeURIComponent(bucket)}/keys?limit=60`),
-    ]);
-    bucketField.append(...buckets.map((one) => html("option", { selected: one.name === bucket }, one.name)));
-    keys.replaceChildren(
-      ...listed.keys.map((one) =>
-        html(
-          "li",
-          html(
-            "a",
-            { href: `#key/${encodeURIComponent(bucket)}/${encodeURIComponent(one.text ?? one.name)}` },
-            one.text ?? one.name,
-          ),
-        ),
-      ),
+  async function loadBuckets() {
+    const { buckets } = await fetchJson("/v1/buckets");
+    bucketSelect.append(
+      ...buckets.map(({ name }) => html("option", { selected: name === bucket }, name)),
     );
-    if (!listed.keys.length) keys.replaceWith(html("p", { class: "faint" }, "There is none yet."));
-  } catch (problem) {
-    fail(problem);
-    return () => {};
   }
-  await look();
-  return () => {};
+
+  async function loadKeyList() {
+    const { keys } = await fetchJson(
+      `/v1/buckets/${joinPath(bucket)}/keys?limit=${LISTED_KEYS_MAX}`,
+    );
+    const item = (name) => html("li", html("a", { href: keyPageLink(bucket, name) }, name));
+    if (keys.length) keyList.append(...keys.map(({ text, name }) => item(text ?? name)));
+    else keyList.replaceWith(html("p", { class: "muted" }, "This bucket is empty."));
+  }
+
+  // Listing needs a quorum of every partition, so it can fail while the key itself is readable.
+  const renderListError = (problem) =>
+    keyList.replaceWith(html("p", { class: "muted" }, `Cannot list the keys: ${problem.title}.`));
+  await Promise.all([load(), Promise.all([loadBuckets(), loadKeyList()]).catch(renderListError)]);
 }
 
-const merged = ({ value, elements, on, fields, text }) =>
-  elements
-    ? elements.map((one) => one.text ?? one.name).join("\n")
-    : fields
-      ? fields.map((field) => `${field.text ?? field.name}: ${merged(field)}`).join("\n")
-      : String(on ?? value ?? text ?? "nothing");
+/** Returns the heading and the description for a read. */
+function describe({ key, kind, values, revision }) {
+  if (kind === "strong") {
+    return [key, `This is a strong key at revision ${revision}. Its writes are linearizable.`];
+  }
+  if (!values) return [key, `This key is a ${kind}. Concurrent updates are merged automatically.`];
+  if (!values.length) {
+    return [`${key} has no value`, "The key was never written, was deleted, or has expired."];
+  }
+  if (values.length > 1) {
+    return [
+      `${key} has ${values.length} concurrent versions`,
+      "None of these writes had seen the others, so Atoll keeps them all as siblings. Keep one " +
+        "version, or write a merged value.",
+    ];
+  }
+  return [
+    `${key} has one version`,
+    kind === "lww"
+      ? "In this bucket, the write with the latest timestamp wins."
+      : "There are no concurrent versions.",
+  ];
+}
 
-function since(written) {
-  const seconds = (Date.now() - Date.parse(written)) / 1000;
-  return Number.isFinite(seconds) ? ago(seconds) : written;
+/** Formats the value of a strong key, a CRDT or a map field. */
+function formatValue({ elements, fields, values, on, value, text, base64 }) {
+  const label = ({ text, name, base64 }) => text ?? name ?? base64;
+  if (elements) return elements.map(label).join("\n");
+  if (values) return values.map(label).join(", ");
+  if (fields)
+    return fields.map((field) => `${label(field.name)}: ${formatValue(field)}`).join("\n");
+  return String(on ?? value ?? text ?? base64 ?? "(no value)");
+}
+
+function formatTimestamp(timestamp) {
+  const seconds = (Date.now() - Date.parse(timestamp)) / 1000;
+  return Number.isFinite(seconds) ? formatAge(seconds) : timestamp;
 }

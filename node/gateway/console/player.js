@@ -1,58 +1,64 @@
-// Plays a film: forwards, paused, or held at a place.
+// Controls the playback of an animation.
 
 export class Player {
-  /** `show` is called whenever the place has changed. */
-  constructor(show) {
-    this.show = show;
+  /** `onUpdate` is called whenever the playback position changes. */
+  constructor(onUpdate) {
+    this.onUpdate = onUpdate;
     this.clear();
   }
 
   clear() {
-    this.hold?.();
-    Object.assign(this, { film: null, at: 0, frame: 0 });
+    this.pause();
+    this.animation = null;
+    this.position = 0;
   }
 
-  get isOver() {
-    return !this.film || this.at >= this.film.length;
+  get isFinished() {
+    return !this.animation || this.position >= this.animation.duration;
   }
 
-  /** Plays a film from its beginning. Whoever wants no motion sees its end at once. */
-  start(film) {
-    this.hold();
-    this.film = film;
-    return this.play(matchMedia("(prefers-reduced-motion: reduce)").matches ? film.length : 0);
+  get isPlaying() {
+    return this.frameRequest !== 0;
   }
 
-  /** Goes on from a place; settles when the film is over, or somebody takes hold of it. */
+  /** Plays an animation from the start, or skips to its end if the user prefers reduced motion. */
+  start(animation) {
+    this.pause();
+    this.animation = animation;
+    const skip = matchMedia("(prefers-reduced-motion: reduce)").matches;
+    return this.play(skip ? animation.duration : 0);
+  }
+
+  /** Plays from a position. The returned value resolves when playback finishes or is paused. */
   play(from) {
-    this.hold();
-    return new Promise((ended) => {
-      this.ended = ended;
-      const began = performance.now() - from;
+    this.pause();
+    return new Promise((resolve) => {
+      this.onStop = resolve;
+      const startTime = performance.now() - from;
       const step = (now) => {
-        this.at = Math.min(this.film.length, Math.max(0, now - began));
-        this.frame = this.isOver ? 0 : requestAnimationFrame(step);
-        this.show();
-        if (this.isOver) ended();
+        this.position = Math.min(this.animation.duration, Math.max(0, now - startTime));
+        this.frameRequest = this.isFinished ? 0 : requestAnimationFrame(step);
+        this.onUpdate();
+        if (this.isFinished) resolve();
       };
       step(performance.now());
     });
   }
 
-  hold() {
-    cancelAnimationFrame(this.frame);
-    this.frame = 0;
-    this.ended?.();
+  pause() {
+    cancelAnimationFrame(this.frameRequest);
+    this.frameRequest = 0;
+    this.onStop?.();
   }
 
-  seek(at) {
-    this.hold();
-    this.at = at;
-    this.show();
+  seek(position) {
+    this.pause();
+    this.position = position;
+    this.onUpdate();
   }
 
   toggle() {
-    if (this.frame) this.seek(this.at);
-    else this.play(this.isOver ? 0 : this.at);
+    if (this.isPlaying) this.seek(this.position);
+    else this.play(this.isFinished ? 0 : this.position);
   }
 }

@@ -1,72 +1,82 @@
-// N, R and W as rows of cells that one slider each fills: a write from the left, a read from the right. Where both are full, every read
-// meets every write.
+// Sliders for N, R and W, drawn as rows of cells. W fills from the left and R from the right, so
+// the cells that are filled in both rows show the overlap of the read and write quorums.
 
-import { change, html, say } from "./dom.js";
+import { html, setAttributes, setText } from "./dom.js";
 
-const ROWS = {
-  n: ["Copies", "N", "nodes that hold each key"],
-  w: ["Write", "W", "copies that must be stored before a write is confirmed"],
-  r: ["Read", "R", "copies that a read compares"],
+const SLIDERS = {
+  n: { label: "Replicas", description: "nodes that store each key" },
+  w: { label: "Write", description: "replicas that must acknowledge a write" },
+  r: { label: "Read", description: "replicas that must respond to a read" },
 };
 
-export class Quorum {
-  /** `most` copies are there; `changed` is told when somebody turns one. */
-  constructor(most, changed) {
-    this.most = most;
-    Object.assign(this, { n: most, r: Math.floor(most / 2) + 1, w: Math.floor(most / 2) + 1, strict: false });
-    this.rows = Object.entries(ROWS).map(([name, [word, letter, says]]) => {
+export class QuorumControl {
+  /** `maxN` is the bucket's replication factor. `onChange` is called after each user input. */
+  constructor(maxN, onChange) {
+    this.maxN = maxN;
+    const onInput = (settings) => {
+      this.set(settings);
+      onChange();
+    };
+    this.sliders = Object.entries(SLIDERS).map(([name, { label, description }]) => {
+      const letter = name.toUpperCase();
       const input = html("input", {
         type: "range",
         min: 1,
         dir: name === "r" ? "rtl" : null,
-        "aria-label": `${letter}: ${says}`,
+        "aria-label": `${letter}: ${description}`,
+        input: () => onInput({ [name]: Number(input.value) }),
       });
-      input.addEventListener("input", () => (this.set({ [name]: Number(input.value) }), changed()));
-      const cells = Array.from({ length: most }, () => html("i"));
+      const cells = Array.from({ length: maxN }, () => html("i"));
       const number = html("b", { "aria-hidden": "true" });
       const row = html(
         "div",
-        { class: `row ${name}`, title: says },
-        html("span", word, " ", html("em", letter)),
+        { class: `slider ${name}`, title: description },
+        html("span", label, " ", html("em", letter)),
         html("div", { class: "cells" }, input, cells),
         number,
       );
       return { name, input, cells, number, row };
     });
-    this.box = html("input", { type: "checkbox", change: () => (this.set({ strict: this.box.checked }), changed()) });
+    this.strictCheckbox = html("input", {
+      type: "checkbox",
+      change: () => onInput({ strict: this.strictCheckbox.checked }),
+    });
     this.element = html(
       "div",
-      { class: "quorum" },
-      this.rows.map(({ row }) => row),
-      html("label", { class: "check" }, this.box, " Strict: only the key’s owners count, no stand-ins"),
+      this.sliders.map(({ row }) => row),
+      html(
+        "label",
+        { class: "checkbox" },
+        this.strictCheckbox,
+        " Strict quorum: owners only, no fallbacks",
+      ),
     );
-    this.set({});
+    const majority = Math.floor(maxN / 2) + 1;
+    this.set({ n: maxN, r: majority, w: majority, strict: false });
   }
 
-  set(levels) {
-    Object.assign(this, levels);
+  /** Updates any of `n`, `r`, `w` and `strict`. R and W are capped at N. */
+  set(settings) {
+    Object.assign(this, settings);
     [this.r, this.w] = [this.r, this.w].map((level) => Math.min(level, this.n));
     const { n, r, w } = this;
-    for (const { name, input, cells, number, row } of this.rows) {
-      const most = name === "n" ? this.most : n;
-      change(input, { max: most });
+    for (const { name, input, cells, number, row } of this.sliders) {
+      const max = name === "n" ? this.maxN : n;
+      setAttributes(input, { max });
       input.value = this[name];
-      say(number, String(this[name]));
-      row.style.setProperty("--cells", most);
+      setText(number, String(this[name]));
+      row.style.setProperty("--cells", max);
       cells.forEach((cell, index) => {
-        const isFull = name === "r" ? index >= n - r : index < this[name];
-        const isMet = index < w && index >= n - r && index < n;
-        change(cell, {
-          class: [isFull && "full", name !== "n" && isMet && "met"].filter(Boolean).join(" ") || null,
-          hidden: index >= most,
-        });
+        cell.classList.toggle("filled", name === "r" ? index >= n - r : index < this[name]);
+        cell.classList.toggle("overlap", name !== "n" && index < w && index >= n - r);
+        cell.hidden = index >= max;
       });
     }
-    this.box.checked = this.strict;
+    this.strictCheckbox.checked = this.strict;
   }
 
-  /** As a query has them. */
-  get choices() {
+  /** The settings as request options. */
+  get options() {
     const { n, r, w, strict } = this;
     return { n, r, w, strict };
   }

@@ -1,4 +1,6 @@
-// Before the first paint: the colours that were chosen here, if any were. Otherwise the system's.
+// Applies the saved color theme before the first paint.
 try {
   document.documentElement.dataset.theme = localStorage.getItem("theme") ?? "";
-} catch {} // storage is switched off: then it is the system's
+} catch {
+  // Storage is disabled, so the system theme applies.
+}

@@ -48,9 +48,9 @@ const FILES: &[Asset] = assets! {
     "text/css; charset=utf-8": "style.css";
     "image/svg+xml": "icon.svg";
     "text/javascript; charset=utf-8":
-        "api.js" "cluster.js" "console.js" "copies.js" "dom.js" "explore.js" "film.js"
-        "freshness.js" "key.js" "lanes.js" "player.js" "quorum.js" "ring.js" "scene.js"
-        "shell.js" "theme.js" "words.js";
+        "animation.js" "api.js" "cluster.js" "commands.js" "console.js" "dom.js" "explore.js"
+        "format.js" "freshness.js" "key.js" "narration.js" "player.js" "quorum.js" "replicas.js"
+        "ring.js" "ring-state.js" "theme.js" "timeline.js" "vector-clock.js";
 };
 
 /// Forbids loading external resources and embedding the console in other pages.
